@@ -19,6 +19,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from edgewater.limits import MIB
+from tests.support.page_reads import record_page_reads
 from tests.support.processes import Product
 from tests.support.required import requires
 from tests.support.seeds import SEED_VARIABLE, current_seed, ignore_source_constants
@@ -42,6 +43,7 @@ settings.register_profile(
 )
 settings.load_profile("edgewater")
 ignore_source_constants()
+record_page_reads()
 
 # A shell starts background jobs with SIGINT ignored, and what a test starts would inherit that and not hear Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -4,9 +4,10 @@
     python -m tools.run_suites --ci            make test-ci: the other tests that are not marked `extended`
     python -m tools.run_suites                 make test-all: every test and check
     python -m tools.run_suites deploy faults   only the parts whose names contain these words
+    python -m tools.run_suites --shard 2/6     the second of six shares, for one machine of several
 
 A failed part does not stop the others, and no test is tried twice. Results are kept in .cache/test-results under a hash
-of the project's files and the seed, so a second run does only what failed or is missing.
+of the project's files and the seed, so a second run does only what failed or is missing, or has read an edited page.
 """
 
 from __future__ import annotations
@@ -21,22 +22,26 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.repository.sources import ROOT, project_files
+from tests.support.page_reads import READS_VARIABLE
 from tests.support.ports import DEFAULT_PORTS, block_ports
 from tests.support.seeds import SEED_VARIABLE, current_seed
 from tools.suite_parts import PYTEST, QUICK_FOLDERS, Part, list_test_parts
 from tools.suite_results import Results, hash_files
+from tools.suite_schedule import divide_parts, load_times, save_times
 
 KILLS_VARIABLE = "CHAOS_KILLS"
 """Names the folder in which a process records the crash point at which it kills itself."""
 ALL_KILLS_VARIABLE = "CHAOS_ALL_KILLS"
 """Names the same folder once every part has passed."""
 _NO_TESTS_COLLECTED = 5
+_SLOWEST_SHOWN = 5
 _MAKE = ("make", "--no-print-directory")
 
 _CHECKS = (
     Part("lint types imports", (*_MAKE, "lint", "types", "imports")),
     Part("audit", (*_MAKE, "audit")),
     Part("light-install build", (*_MAKE, "light-install", "build")),
+    Part("rehearse-release", (*_MAKE, "rehearse-release")),
 )
 _EVERY_CRASH_POINT = Part("every crash point", (*PYTEST, "tests/faults/test_crash_points.py", "-k", "another_test"))
 """Checks the kills that the other parts have recorded, so it runs last and only if all of them passed."""
@@ -57,22 +62,28 @@ def _build_environment(part: Part, results: Results) -> dict[str, str]:
 def _run_part(part: Part, results: Results) -> None:
     """Run a part and record its result. Print its last line, or all of its output if it fails."""
     command = list(part.command)
+    environment = _build_environment(part, results)
     is_pytest = part.command[: len(PYTEST)] == PYTEST
     if is_pytest:
         timings = results.path(part.name, ".tsv")
         timings.unlink(missing_ok=True)
         command.append(f"--timings={timings}")
+        reads = results.path(part.name, ".reads")
+        reads.write_bytes(b"")
+        environment[READS_VARIABLE] = str(reads)
+
     log = results.path(part.name, ".log")
     started_s = time.monotonic()
     with log.open("wb") as output:
         status = subprocess.call(
             command,
             cwd=ROOT,
-            env=_build_environment(part, results),
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
         )
+
     # A folder may have no test on one side of the marker.
     passed = status == 0 or (is_pytest and status == _NO_TESTS_COLLECTED)
     results.record(part.name, passed, time.monotonic() - started_s)
@@ -107,6 +118,21 @@ def _print_table(parts: Sequence[Part], results: Results, total_s: float) -> Non
     print(f"Output and times of each test: {results.folder.relative_to(ROOT)}")
 
 
+def print_slowest(parts: Sequence[Part], results: Results) -> None:
+    """Print the slowest of the parts that have passed, each with its CPU time and its slowest test."""
+    times_s = {part.name: seconds for part in parts if (seconds := results.read_pass(part.name)) is not None}
+
+    print("\nThe slowest parts:")
+    for name in sorted(times_s, key=lambda name: -times_s[name])[:_SLOWEST_SHOWN]:
+        print(f"{name:<55} {times_s[name]:7.0f}")
+        timings = results.path(name, ".tsv")
+        if timings.exists():
+            tests = [line.rsplit("\t", 3) for line in timings.read_text("utf-8").splitlines()]
+            cpu_s = sum(float(seconds) for *_, seconds in tests)
+            wall_s, slowest = max((float(seconds), test) for test, _, seconds, _ in tests)
+            print(f"    {cpu_s:.0f} s of CPU time; the slowest test takes {wall_s:.0f} s: {slowest}")
+
+
 def _run_quick_tests() -> int:
     # A file stays on one worker, because its tests may share fixtures that are slow to build.
     workers = ("-n", "auto", "--maxprocesses", "8", "--dist", "loadfile", "--no-loadscope-reorder")
@@ -122,33 +148,62 @@ def _download_jars(parts: Sequence[Part]) -> None:
         subprocess.run([sys.executable, "-m", "tests.support.services.spark"], cwd=ROOT, check=True)
 
 
-def main() -> int:
-    """Run the parts that the command line selects, and return 0 if all passed."""
+def _parse_shard(text: str) -> tuple[int, int]:
+    number, _, count = text.partition("/")
+    if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
+        raise argparse.ArgumentTypeError(f"expected K/N with K from 1 to N, such as 2/6, but got {text!r}")
+    return int(number), int(count)
+
+
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", help="run only the parts whose names contain one of these")
     parser.add_argument("--quick", action="store_true", help="run the tests that need only Python")
     parser.add_argument("--ci", action="store_true", help="run the other tests that are not marked `extended`")
     # Most parts wait for processes much of the time.
     parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="parts that run at the same time")
+    parser.add_argument("--shard", type=_parse_shard, default=(1, 1), metavar="K/N", help="run one of N shares")
+    parser.add_argument("--list", action="store_true", help="print the names of the parts instead of running them")
+    parser.add_argument("--save-times", action="store_true", help="order later runs by the times of the last one")
+    return parser
+
+
+def main() -> int:
+    """Run the parts that the command line selects, and return 0 if all passed."""
+    parser = _build_parser()
     options = parser.parse_args()
     if options.quick:
         return _run_quick_tests()
 
-    available = [part for part in [*list_test_parts(ROOT), *_CHECKS] if part.in_ci or not options.ci]
+    all_parts = [*list_test_parts(ROOT), *_CHECKS]
+    available = [part for part in all_parts if part.in_ci or not options.ci]
     parts = [part for part in available if not options.words or any(word in part.name for word in options.words)]
     if not parts:
         parser.error(f"no part matches; the parts are: {'; '.join(part.name for part in available)}")
+    shard, shard_count = options.shard
+    parts = divide_parts(parts, load_times(), shard_count)[shard - 1]
+    if options.list:
+        print("\n".join(part.name for part in parts))
+        return 0
+
     started_s = time.monotonic()
     tree = hash_files(ROOT, project_files())
     results = Results(ROOT / ".cache" / "test-results", tree, current_seed())
+    if options.save_times:
+        save_times({part.name: results.read_pass(part.name) for part in all_parts})
+        return 0
+
     _download_jars(parts)
     # Two stacks that start together would both find a default port free, and one of them would fail to bind it.
     with block_ports(DEFAULT_PORTS):
         passed = run_parts(parts, results, options.jobs)
-    if passed and not options.ci and not options.words:
+    if passed and len(parts) == len(all_parts):
         parts.append(_EVERY_CRASH_POINT)
         passed = run_parts([_EVERY_CRASH_POINT], results, jobs=1)
+
     _print_table(parts, results, time.monotonic() - started_s)
+    print_slowest(parts, results)
+
     project_files.cache_clear()
     if hash_files(ROOT, project_files()) != tree:
         print("FAILED: the project's files have changed during the run, so its results do not count; see `git status`")

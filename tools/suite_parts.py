@@ -25,7 +25,7 @@ _LONG_FILES = (
     "faults/test_crash_points.py",
     "faults/test_chaos.py",
 )
-"""Each of these is a part, and starts early so that the run does not end with one long part."""
+"""Each of these is a part, so that no part is much longer than the others."""
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider")
 
 

@@ -1,31 +1,56 @@
-"""Remember which parts of the tests have passed, so that a second run does only what failed or is missing."""
+"""Remember which parts of the tests have passed, so that a second run does only what failed, is missing or is outdated.
+
+An edit to a Markdown page outdates the parts that have read it. Any other change outdates all parts.
+"""
 
 from __future__ import annotations
 
 import hashlib
+import json
 import shutil
 from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.page_reads import PAGE_SUFFIX
 
-def hash_files(root: Path, files: Iterable[Path]) -> str:
-    """Return a digest of the names and contents of `files`."""
-    digest = hashlib.sha256()
+
+@dataclass(frozen=True)
+class Tree:
+    """The digests of the project's files."""
+
+    code: str
+    """Covers all names, and the contents of everything but the pages."""
+    pages: dict[str, str]
+
+
+def hash_files(root: Path, files: Iterable[Path]) -> Tree:
+    """Return the digests of the names and contents of `files`."""
+    code = hashlib.sha256()
+    pages = {}
     for path in sorted(files):
-        digest.update(f"{path.relative_to(root)}\0".encode())
-        digest.update(hashlib.sha256(path.read_bytes()).digest())
-    return digest.hexdigest()[:16]
+        name = str(path.relative_to(root))
+        content = hashlib.sha256(path.read_bytes())
+        # A page's name counts as code, because a test can list pages without opening them.
+        code.update(f"{name}\0".encode())
+        if path.suffix == PAGE_SUFFIX:
+            pages[name] = content.hexdigest()
+        else:
+            code.update(content.digest())
+    return Tree(code.hexdigest()[:16], pages)
 
 
 class Results:
     """The results of one tree and seed. Those of other trees only tell which parts to try first."""
 
-    def __init__(self, cache: Path, tree: str, seed: int) -> None:
-        self.folder = cache / f"{tree}-{seed}"
+    def __init__(self, cache: Path, tree: Tree, seed: int) -> None:
+        self.folder = cache / f"{tree.code}-{seed}"
         self.kills = self.folder / "kills"
+        self._pages = tree.pages
         self._failed = cache / "failed"
+
         for other in cache.glob("*-*"):
-            if not other.name.startswith(tree):
+            if not other.name.startswith(tree.code):
                 shutil.rmtree(other)
         self.kills.mkdir(parents=True, exist_ok=True)
         self._failed.mkdir(exist_ok=True)
@@ -40,7 +65,13 @@ class Results:
     def read_pass(self, part: str) -> float | None:
         """Return the seconds in which the part passed on this tree, or None if it has not."""
         path = self.path(part, ".passed")
-        return float(path.read_text("utf-8")) if path.exists() else None
+        if not path.exists():
+            return None
+
+        result = json.loads(path.read_text("utf-8"))
+        if any(self._pages.get(name) != digest for name, digest in result["pages"].items()):
+            return None
+        return float(result["seconds"])
 
     def failed_last_time(self, part: str) -> bool:
         """Return True if the latest run of the part failed, on whichever tree."""
@@ -49,7 +80,21 @@ class Results:
     def record(self, part: str, passed: bool, seconds: float) -> None:
         """Store the result of a part."""
         if passed:
-            self.path(part, ".passed").write_text(f"{seconds:.1f}", "utf-8")
+            result = {"seconds": round(seconds, 1), "pages": self._find_pages_read(part)}
+            self.path(part, ".passed").write_text(json.dumps(result), "utf-8")
             self._failure_mark(part).unlink(missing_ok=True)
         else:
+            self.path(part, ".passed").unlink(missing_ok=True)
             self._failure_mark(part).touch()
+
+    def _find_pages_read(self, part: str) -> dict[str, str]:
+        log = self.path(part, ".reads")
+        if not log.exists():  # The part does not record its reads, so it may have read any page.
+            return self._pages
+
+        paths = set(log.read_text("utf-8").splitlines())
+        return {
+            name: digest
+            for name, digest in self._pages.items()
+            if any(Path(name).is_relative_to(path) for path in paths)
+        }

@@ -5,6 +5,9 @@ import importlib
 import importlib.machinery
 import pkgutil
 
+from tests.support.page_reads import record_page_reads
+
+record_page_reads()
 for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server"):
     for _module in pkgutil.walk_packages(importlib.import_module(_package).__path__, f"{_package}."):
         if not _module.name.endswith("__main__"):

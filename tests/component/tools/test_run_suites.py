@@ -2,9 +2,12 @@
 
 import sys
 
-from tools.run_suites import run_parts
-from tools.suite_parts import Part, list_test_parts
-from tools.suite_results import Results, hash_files
+import pytest
+
+from tools.run_suites import print_slowest, run_parts
+from tools.suite_parts import PYTEST, Part, list_test_parts
+from tools.suite_results import Results, Tree, hash_files
+from tools.suite_schedule import divide_parts
 
 
 def make_part(folder, name):
@@ -20,7 +23,7 @@ def make_part(folder, name):
 def run(folder, tree, seed=0):
     (folder / "ran").write_text("")
     parts = [make_part(folder, name) for name in ("first", "second", "third")]
-    passed = run_parts(parts, Results(folder / "cache", tree, seed), jobs=1)
+    passed = run_parts(parts, Results(folder / "cache", Tree(tree, {}), seed), jobs=1)
     return passed, (folder / "ran").read_text().split()
 
 
@@ -54,7 +57,7 @@ def test_hash_follows_names_and_contents(tmp_path):
     path.write_text("2")
     edited = hash_files(tmp_path, [path])
     renamed = hash_files(tmp_path, [path.rename(tmp_path / "b.py")])
-    assert len({first, edited, renamed}) == 3
+    assert len({first.code, edited.code, renamed.code}) == 3
 
 
 def test_new_feature_is_in_ci_and_its_extended_tests_are_not(tmp_path):
@@ -65,3 +68,52 @@ def test_new_feature_is_in_ci_and_its_extended_tests_are_not(tmp_path):
         ("e2e/new", True),
         ("e2e/new extended", False),
     ]
+
+
+def test_name_of_a_page_counts_as_code_and_its_text_does_not(tmp_path):
+    path = tmp_path / "a.md"
+    path.write_text("1")
+    first = hash_files(tmp_path, [path])
+    path.write_text("2")
+    edited = hash_files(tmp_path, [path])
+
+    assert edited.code == first.code
+    assert edited.pages != first.pages
+    assert hash_files(tmp_path, [path.rename(tmp_path / "b.md")]).code != first.code
+
+
+READING_TEST = """
+import pathlib, subprocess, sys
+from tests.support import forked
+
+def test_reads():
+    pathlib.Path("README.md").read_bytes()
+    subprocess.run(["ls", "internals"], cwd="docs", check=True)
+    forked.run([sys.executable, "-c", "open('SECURITY.md').close()"], check=True)
+"""
+
+
+def test_edit_to_a_page_outdates_only_the_parts_that_may_have_read_it(tmp_path, capsys):
+    (tmp_path / "test_reads.py").write_text(READING_TEST)
+    reader = Part("reader", (*PYTEST, "-p", "tests.conftest", "-c", "pyproject.toml", str(tmp_path / "test_reads.py")))
+    parts = [reader, make_part(tmp_path, "unobserved")]
+    pages = dict.fromkeys(["README.md", "docs/internals/tests.md", "SECURITY.md", "docs/index.md"], "old")
+    results = Results(tmp_path / "cache", Tree("aa", pages), 0)
+    assert run_parts(parts, results, jobs=1)
+
+    for page in pages:
+        edited = Results(tmp_path / "cache", Tree("aa", pages | {page: "new"}), 0)
+        outdated = [part.name for part in parts if edited.read_pass(part.name) is None]
+        assert outdated == (["unobserved"] if page == "docs/index.md" else ["reader", "unobserved"]), page
+
+    print_slowest(parts, results)
+    assert "::test_reads" in capsys.readouterr().out.partition("The slowest parts:")[2]
+
+
+@pytest.mark.parametrize(
+    ("count", "expected"), [(1, ["cndba"]), (2, ["cb", "nda"]), (6, ["c", "n", "d", "b", "a", ""])]
+)
+def test_shards_have_each_part_once_and_the_longest_first(count, expected):
+    parts = [Part(name, ()) for name in "abcdn"]
+    shards = divide_parts(parts, {"a": 50, "b": 100, "c": 450, "d": 200}, count)
+    assert ["".join(part.name for part in shard) for shard in shards] == expected

@@ -1,0 +1,42 @@
+"""Record which Markdown pages a test run reads, so that an edit to a page repeats only the parts that have read it.
+
+Files that pytest and the processes of its fork server open are seen directly. Any other program counts as reading each
+page or folder on its command line, as `pip wheel .` does.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+READS_VARIABLE = "PAGE_READS_FILE"
+"""Names the file that gets a line for each page or folder, relative to the project's root."""
+PAGE_SUFFIX = ".md"
+_ROOT = Path(__file__).resolve().parents[2]
+
+
+def record_page_reads(root: Path = _ROOT) -> None:
+    """Record the reads of this process and its forks from now on, if the runner of the parts asks for that."""
+    log = os.environ.get(READS_VARIABLE)
+    if not log:
+        return
+
+    def record(name: str) -> None:
+        if os.path.exists(name) and (path := Path(name).resolve()).is_relative_to(root):
+            with open(log, "a", encoding="utf-8") as file:
+                file.write(f"{path.relative_to(root)}\n")
+
+    def audit(event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "open" and not isinstance(arguments[0], int):
+            name = os.fsdecode(arguments[0])
+            if name.endswith(PAGE_SUFFIX):
+                record(name)
+        elif event == "subprocess.Popen":
+            _, words, directory, _ = arguments
+            folder = os.fsdecode(directory or "")
+            for word in filter(None, words[1:]):
+                record(os.path.join(folder, os.fsdecode(word)))
+
+    sys.addaudithook(audit)
