@@ -1,4 +1,4 @@
-# Edgewater's two images; see docs/containers.md. Build them in the root of the repository:
+# Edgewater's two images; see docs/operator/containers.md. Build them in the root of the repository:
 #
 #   docker build -f deploy/Dockerfile -t edgewater .
 #   docker build -f deploy/Dockerfile -t edgewater-agent --target agent .

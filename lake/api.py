@@ -51,8 +51,8 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
 
     Args:
         path: The lake's directory, the data directory of `edgewater up` (wherever its lake is),
-        `s3://bucket/prefix` for an object store (see docs/hosted.md), or a console's `https://` address, which gives a
-        read-only lake (see docs/remote.md).
+        `s3://bucket/prefix` for an object store (see docs/operator/hosted.md), or a console's `https://` address,
+        which gives a read-only lake (see docs/query.md).
         create: Create an empty lake if there is none.
         timezone: The zone in which queries return times and begin calendar days, such as "Europe/Berlin". The default
         is UTC. Transactions always use UTC.

@@ -107,7 +107,7 @@ def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
     from lake.cli.shared_options import get_ellipsis, get_terminal_width
 
     if not devices:
-        print("no device has sent anything yet; `edgewater up FILE.py` runs a function, `edgewater import` loads files")
+        print("no device has sent anything yet; `edgewater up` runs your functions, `edgewater import` loads files")
         return
     rows = [["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]]
     for device in devices[:DEVICES_SHOWN]:

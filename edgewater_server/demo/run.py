@@ -43,8 +43,8 @@ COMMIT_TIMEOUT_S = 60.0
 _EXIT_INTERRUPTED = 130
 _NEXT_STEPS = {
     "demo --plant": "watch a simulated plant with a job, an alarm and a dashboard",
-    "functions new boiler": "write a function of your own",
-    "up boiler.py": "run it, and open the console",
+    "init": "start a project of your own, in an empty folder",
+    "up": "run it, and open the console",
     'query "FROM wide LIMIT 5"': "in another terminal",
 }
 _QUERY = """\

@@ -55,7 +55,7 @@ def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
     if not configuration.external_log and not is_url(stack.lake):
         raise StopError(
             "the settings name nothing to move to; set bootstrap_servers in [kafka_client], an s3:// lake in [worker], "
-            "or both (docs/migrate.md)"
+            "or both (docs/operator/hosted.md)"
         )
 
     last_run = LastRun(stack.directory)

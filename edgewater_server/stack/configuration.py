@@ -31,7 +31,7 @@ ALARM_SETTINGS = (*ALARM_TABLES, "alarm", "mail", "to")
 _SERVICE_SECTIONS = ("mqtt", "log", "bridge", "worker", "mapping", "agent")
 _EMBEDDED_LOG_MESSAGE = (
     "`edgewater up` runs a log of its own; remove this setting, or move it to [kafka_client] to use your Kafka "
-    "(docs/hosted.md)"
+    "(docs/operator/hosted.md)"
 )
 _REJECTED_SETTINGS = {
     ("bridge", "bootstrap_servers"): _EMBEDDED_LOG_MESSAGE,

@@ -125,7 +125,7 @@ class JobQuery(NamedTuple):
 class Job:
     """A stream processing job: Python steps and SQL views that derive tables from streams.
 
-    A job file defines one `Job` at module level. Run it with `edgewater up FILE.py`, and test it with
+    A job file defines one `Job` at module level. List it in your `edgewater.toml`, and test it with
     `edgewater.testing.JobKit`.
 
     Args:

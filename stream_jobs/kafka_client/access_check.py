@@ -71,7 +71,7 @@ class AccessChecker:
         if "DeleteRecords" not in requests:
             raise StopError(
                 f"the log at {self._connection.bootstrap_servers} cannot delete records, which Edgewater needs to drop "
-                "old checkpoints; set bootstrap_servers to another service (docs/hosted.md)"
+                "old checkpoints; set bootstrap_servers to another service (docs/operator/hosted.md)"
             )
 
     def check_status_topic(self, service: str) -> None:

@@ -35,6 +35,7 @@ from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.ports import free_port
+from tests.support.processes import ROOT
 from tests.support.typed_commands import typed_commands
 from tests.support.wait import DEADLINE_S, until
 
@@ -139,6 +140,7 @@ class _Page:
             "TZ": "UTC",  # `init` gives a project the zone of the machine, and the pages show UTC.
             **self._local_port,
             "EDGEWATER_MAPPING__HTTP_PORT": str(self._ports["8086"]),
+            "EXAMPLES": str(ROOT / "examples"),  # For pages that tell the reader to copy one.
             "PATH": path,
             "HOME": str(home),
             "XDG_STATE_HOME": str(home / "state"),

@@ -71,7 +71,7 @@ def format_keys_page() -> str:
         _format_section("Mail server", "The section `[mail]` serves all mail receivers.", _format_keys(keys.MAIL_KEYS)),
         _format_section(
             "Receivers that call a function",
-            "A section `[to.NAME]` with `call` [acts on an alarm](../control.md).",
+            "A section `[to.NAME]` with `call` [acts on an alarm](../calls.md#act-on-an-alarm).",
             _format_keys(keys.CALL_KEYS),
         ),
         _format_section(
@@ -81,11 +81,13 @@ def format_keys_page() -> str:
             _format_keys(CALL_RULE_KEYS),
         ),
         _format_section(
-            "Results", "Each `[[results]]` table [exports rows](../export.md).", _format_keys(keys.RESULT_KEYS)
+            "Results",
+            "Each `[[results]]` table [exports rows](../receivers.md#export-rows).",
+            _format_keys(keys.RESULT_KEYS),
         ),
         _format_section(
             "Home Assistant",
-            "The section `[home_assistant]` [shows readings as sensors](../export.md#home-assistant).",
+            "The section `[home_assistant]` [shows readings as sensors](../receivers.md#home-assistant).",
             _format_keys(keys.HOME_ASSISTANT_KEYS),
         ),
     ]

@@ -1,4 +1,4 @@
-"""Call a function on a device when an alarm starts or ends. docs/control.md describes the behaviour.
+"""Call a function on a device when an alarm starts or ends. docs/calls.md describes the behaviour.
 
 Calls do not use the outbox. A notification is repeated until it arrives, but a call must be neither repeated nor late.
 

@@ -23,7 +23,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "kafka": ("text", "a Kafka topic to read instead: {0} is its name, {1} the record's key; see docs/mappings.md"),
     "bootstrap_servers": ("text", "the Kafka that has the topic: host:port[,host:port...] (default: the log)"),
     "identity": ("text", "folder with the TLS key, certificate and CAs, if that Kafka requires TLS"),
-    "security_protocol": ("text", "for that Kafka: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL; see docs/hosted.md"),
+    "security_protocol": ("text", "for that Kafka: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL"),
     "sasl_mechanism": ("text", "for that Kafka: PLAIN (the default), SCRAM-SHA-256 or SCRAM-SHA-512"),
     "sasl_username": ("text", "the user name at that Kafka"),
     "sasl_password_file": ("text", "file that contains that user's password"),

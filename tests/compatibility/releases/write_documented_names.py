@@ -144,7 +144,9 @@ def main(commit: str) -> None:
     texts, settings = list(pages(commit)), default_settings()
     names = _git("ls-tree", "-r", "--name-only", "--full-tree", commit).splitlines()
     for_users = (
-        name for name in names if re.fullmatch(r"README\.md|docs/(recipes/|reference/)?[^/]+\.md|examples/.+", name)
+        name
+        for name in names
+        if re.fullmatch(r"README\.md|docs/(operator/|recipes/|reference/)?[^/]+\.md|examples/.+", name)
     )
     manual = "\n".join(_git("show", f"{commit}:{name}") for name in for_users)
     imports = {line for text in texts for line in imports_in(text)}

@@ -69,7 +69,7 @@ def test_noisy_full_hd_frame_fits_a_row_in_the_example_and_in_the_guide(
 ) -> None:
     make_noisy_frame(contrast).save("snapshot.jpg", quality=95)
     assert Path("snapshot.jpg").stat().st_size > ROW_BYTES_MAX
-    guide = (ROOT / "docs" / "camera.md").read_text("utf-8").split("title=gate.py\n")[1].split("```")[0]
+    guide = (ROOT / "docs" / "arrays.md").read_text("utf-8").split("title=gate.py\n")[1].split("```")[0]
     Path("gate.py").write_text(re.sub(r"Image\.effect_mandelbrot.*", 'Image.open("snapshot.jpg")', guide), "utf-8")
 
     for file, stream in ((ROOT / "examples" / "camera.py", "sightings"), (Path("gate.py"), "photos")):

@@ -18,7 +18,7 @@ from tests.support.data.simulated_meters import AUTUMN, SPRING, ZONE, History, M
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 
-RECIPE = {block.title: block.text for block in blocks_of((ROOT / "docs/recipes/shift-energy.md").read_text("utf-8"))}
+RECIPE = {block.title: block.text for block in blocks_of((ROOT / "docs/recipes/shifts.md").read_text("utf-8"))}
 RETENTION_S = {"readings": 7 * 86_400}
 STEADY = {
     "inverter": Meter("sun", ("nights of zeros", "equal times")),

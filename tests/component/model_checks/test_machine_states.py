@@ -24,7 +24,7 @@ DAY = timedelta(days=1)
 ROUNDING = 0.00501
 """The recipe's report has two decimals."""
 STARTS = {"spring": datetime(2026, 3, 27, tzinfo=UTC), "autumn": datetime(2026, 10, 23, tzinfo=UTC)}
-RECIPE = {block.title: block.text for block in blocks_of((ROOT / "docs/recipes/shift-oee.md").read_text("utf-8"))}
+RECIPE = {block.title: block.text for block in blocks_of((ROOT / "docs/recipes/shifts.md").read_text("utf-8"))}
 STATE = "(FROM readings_all WHERE name = 'state')"
 POWER = "(FROM readings_all WHERE name = 'power')"
 HOURS = "SELECT device, epoch(window_start), state, duration_s / 3600 FROM {}"

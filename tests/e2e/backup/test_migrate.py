@@ -1,4 +1,4 @@
-"""Follow docs/migrate.md with Apache Kafka and SeaweedFS, and compare the tables with the sources' own ledgers."""
+"""Follow docs/operator/hosted.md with Kafka and SeaweedFS, and compare the tables with the sources' own ledgers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.services.seaweedfs_server import SeaweedFs
 from tests.support.services.secured_kafka import SecuredKafka
 from tests.support.services.servers import Kafka
 
-GUIDE = (ROOT / "docs" / "migrate.md").read_text("utf-8")
+GUIDE = (ROOT / "docs" / "operator" / "hosted.md").read_text("utf-8").partition("## Move to Kafka")[2]
 BACKUP, DOCTOR, MIGRATE, STATUS = (line.split() for line in re.findall(r"^    edgewater (.*)$", GUIDE, re.MULTILINE))
 SOURCES = ("server", "pump", "sensor")
 TABLES = ("readings", "copied", "counted")

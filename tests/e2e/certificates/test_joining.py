@@ -20,7 +20,7 @@ from tests.support.wait import DEADLINE_S, until
 
 PAGE = {
     block.title: block.text
-    for name in ("devices.md", "sensors.md")
+    for name in ("devices.md", "mappings.md")
     for block in blocks_of((ROOT / "docs" / name).read_text("utf-8"))
 }
 """The example files of the two guides, by file name."""

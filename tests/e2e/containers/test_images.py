@@ -1,4 +1,4 @@
-"""The two images, used as docs/containers.md describes, and with as few rights as a container can have."""
+"""The two images, used as docs/operator/containers.md describes, and with as few rights as a container can have."""
 
 from __future__ import annotations
 

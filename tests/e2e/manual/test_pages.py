@@ -18,9 +18,8 @@ PAGES = sorted(
 )
 
 KAFKA = "$ edgewater kafka up"
-DEPLOYMENT_PAGES = [("deploy.md", 4, 3), ("tutorial.md", 2, 1)]
-"""Each page that deploys, with the number of its broken revision and of the good one before it."""
-OTHER_PAGES = [page for page in PAGES if page not in {ROOT / "docs" / name for name, _, _ in DEPLOYMENT_PAGES}]
+DEPLOYMENT_PAGE = ROOT / "docs" / "deploy.md"
+OTHER_PAGES = [page for page in PAGES if page != DEPLOYMENT_PAGE]
 
 
 @pytest.mark.parametrize("page", OTHER_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -34,17 +33,16 @@ def test_documentation_page_runs_as_written(page: Path, tmp_path: Path) -> None:
     assert run_page(page, tmp_path, executed=page.name == "README.md") > 0
 
 
-@pytest.mark.parametrize(("name", "broken", "good"), DEPLOYMENT_PAGES)
 def test_page_that_deploys_runs_as_written_and_its_broken_version_rolls_back(
-    name: str, broken: int, good: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     requires("openssl")
     wheels = pack_installed_package(tmp_path / ".wheels", "pymodbus").parent
     for variable, value in (offline_pip_variables(tmp_path / ".uv") | {"PIP_FIND_LINKS": str(wheels)}).items():
         monkeypatch.setenv(variable, value)
-    run_page(ROOT / "docs" / name, tmp_path)
+    run_page(DEPLOYMENT_PAGE, tmp_path)
     output = capsys.readouterr().out
-    assert f"rolled back to revision {good}: revision {broken} failed 3 times" in output
+    assert "rolled back to revision 3: revision 4 failed 3 times" in output
     assert "KeyError" in output
 
 

@@ -23,7 +23,7 @@ from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.wait import DEADLINE_S
 
-SECTION = (ROOT / "docs" / "remote.md").read_text("utf-8").partition("## BI tools")[2]
+SECTION = (ROOT / "docs" / "query.md").read_text("utf-8").partition("## BI tools")[2]
 DIALECTS = (ROOT / "docs" / "reference" / "remote.md").read_text("utf-8").partition("## Dialects")[2]
 
 

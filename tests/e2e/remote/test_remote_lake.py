@@ -278,7 +278,7 @@ def test_query_command_keeps_the_old_file_after_a_late_error(
 def test_notebook_section_of_the_manual_runs(
     console: ServedConsole, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
-    page = (ROOT / "docs" / "remote.md").read_text("utf-8")
+    page = (ROOT / "docs" / "query.md").read_text("utf-8")
     section = re.sub(r"https://[\w.:-]+", console.url, page[page.index("## Notebooks") :])
     monkeypatch.chdir(tmp_path)
     shutil.copy(console.directory / "console" / "authorities.pem", tmp_path)

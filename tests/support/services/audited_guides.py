@@ -2,7 +2,7 @@
 
     unshare --net python -m tests.support.services.audited_guides FOLDER
 
-The server has the PostgreSQL port of remote.md and the HTTP mapping of http.md. The device joins as in devices.md.
+The server has the PostgreSQL port of query.md and the HTTP mapping of http.md. The device joins as in devices.md.
 """
 
 from __future__ import annotations

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from edgewater.testing import FunctionKit
-from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 
 EXAMPLE = ROOT / "examples" / "cellular_logger.py"
@@ -57,9 +56,3 @@ def test_measurements_survive_a_restart_and_go_after_a_week(kit: FunctionKit, mo
     monkeypatch.setattr(time, "time", lambda: before[1][0] + 7 * DAY_S)
     kit.advance(0)
     assert fetch_raw(kit)[:-1] == before[1:]
-
-
-def test_guide_shows_the_example() -> None:
-    blocks = blocks_of((ROOT / "docs" / "cellular.md").read_text("utf-8"))
-    (shown,) = [block.text for block in blocks if block.title == EXAMPLE.name]
-    assert EXAMPLE.read_text("utf-8").endswith(f'"""\n\n{shown}')
