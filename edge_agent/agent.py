@@ -17,6 +17,8 @@ The syntax of each function file is checked before anything starts. If no source
 the user must fix it. If some sources load, they run and the others are retried. An agent that accepts
 deployments (see `edge_agent/deployments/service.py`) keeps running even if nothing compiles or loads.
 
+An installed agent checks a new version by importing this module, so it must keep its name and load the whole agent.
+
 Guarantees: see `edge_agent/spool/spool.py` and `edge_agent/uplink/send_window.py`. Messages are delivered to functions
 at most once (see `edge_agent/functions/supervision/supervisor.py`). The agent can be killed at any time and resumes
 from its spool.
@@ -29,7 +31,6 @@ import logging
 import random
 import secrets
 import signal
-import ssl
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -43,33 +44,24 @@ from edge_agent.enrollment.renewal import create_renewer
 from edge_agent.functions.function_config import STATE_FOLDER
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.starting.fork_server_client import ForkServerClient
-from edge_agent.functions.supervision.function_status import describe_stuck_call, list_hints
 from edge_agent.functions.supervision.supervisor import BatchToken, FunctionSource, FunctionSupervisor
 from edge_agent.functions.wsgi.http_ports import HttpSettings
-from edge_agent.uplink.mqtt_connection import ConnectionEvent, MessageCallback, UplinkConnection, ignore_message
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.spool_writer import SubmittedBatch
-from edgewater.errors import EdgewaterError, SettingsError, StopError
-from edgewater.protocol import acknowledgements, topics
-from edgewater.protocol.health_reports import join_problems
-from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.status.agent import AgentStatus
-from edgewater.status.health import process_health
-from edgewater.status.status_file import StatusFile
+from edgewater.errors import EdgewaterError, StopError
+from edgewater.protocol import acknowledgements
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.system.clock import SystemClock
 from edgewater.system.processes.stop_signals import handle_stop_signals
-from edgewater.system.shared_files.last_good_files import locate, modules_path
 from edgewater.system.shared_files.restored_sessions import read_restored_epochs
-from edgewater.text.plurals import count_of
-from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.http_proxy import parse_proxy
-from edgewater.tls.identity import client_context
 from edgewater.tls.identity_files import RENEWAL
-from edgewater.tls.server_check import create_anonymous_context
 
 from .clock.ca_time import CaTime
 from .clock.correction import create_clock_corrector
-from .functions.loader import check_syntax
+from .connection_factory import AgentConnectionFactory
+from .drain import Drain
+from .function_sources import SourceReloader, resolve_sources
 from .settings import (
     PRIORITY_DEFAULT,
     AgentSettings,
@@ -79,6 +71,7 @@ from .settings import (
 )
 from .single_run import SingleRun
 from .spool.spool import NewBatch, Spool, SpoolSettings
+from .status_reporter import StatusReporter
 from .stream_names import StreamNameChecker
 from .systemd_notify import SystemdNotifier
 from .uplink.idle_keepalive import IdleKeepalive
@@ -91,56 +84,12 @@ if TYPE_CHECKING:
 
 __all__ = ["Agent"]
 
-BUILTINS = ("host",)
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_NOT_DRAINED = 3
-ONCE_DRAIN_TIMEOUT_S = 30.0
-"""The drain timeout of a single run if `drain_timeout_s` is not set."""
 _STATUS_INTERVAL_S = 0.5
 
 log = logging.getLogger("edgewater.agent")
-
-
-def resolve_sources(files: Sequence[str], builtins: str, *, accepts_deployments: bool = False) -> list[FunctionSource]:
-    """Return the sources to run: the files in order, then the built-in functions. The default is `host`.
-
-    Raise SettingsError for an unknown built-in function, and StopError for a file that is unreadable or does not
-    compile. With `accepts_deployments` there is no default, and such a file is a source that fails to load.
-    """
-    names = [name.strip() for name in builtins.split(",") if name.strip()]
-    for name in names:
-        if name not in BUILTINS:
-            raise SettingsError(f"there is no built-in function {name}; known: {', '.join(BUILTINS)}")
-
-    for file in files:
-        try:
-            check_syntax(Path(file))
-        except StopError as error:
-            if not accepts_deployments:
-                raise
-            log.warning("%s", error)
-
-    if not (accepts_deployments or files or names):
-        names = [BUILTINS[0]]
-        log.warning(
-            "no function file is given, so the built-in function `host` sends this machine's metrics, five times a "
-            "second; give a file, or --accept-deployments"
-        )
-
-    file_sources = [FunctionSource(str(Path(file).resolve())) for file in files]
-    builtin_sources = [FunctionSource(name, builtin=True) for name in names]
-    return file_sources + builtin_sources
-
-
-def _hash_source(source: FunctionSource) -> int | None:
-    """Return a hash of the file and its copied modules, or None if it cannot be read, which `check_syntax` reports."""
-    path = Path(source.path)
-    modules = locate(modules_path(path))
-    try:
-        return hash((locate(path).read_bytes(), modules.read_bytes() if modules.exists() else b""))
-    except OSError:
-        return None
 
 
 class Agent:
@@ -154,7 +103,6 @@ class Agent:
         self._settings = settings
         self._priorities: Mapping[str, int] = validate_agent_settings(settings)
         self.device = resolve_device_name(settings)
-        self._stream_names = StreamNameChecker(self.device, self._priorities)
         clocks = LinuxClocks()
         self._clock = clocks.corrected
         self._connect = AgentConnectionFactory(settings, self.device)
@@ -177,15 +125,36 @@ class Agent:
         )
         ignore_agent_folder_in_git(settings.dir)
 
-        send_window = SendWindow(
-            SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
-            rng,
-            lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
-        )
-        send_window.clone_detector.restored_epochs = read_restored_epochs(settings.dir)
-
         self._fork_server = ForkServerClient()
-        self._supervisor = FunctionSupervisor(
+        self._supervisor = self._create_supervisor(sources, once)
+        self.sender = self._create_sender(reconnect, clocks, rng, once)
+
+        self._single_run = SingleRun(self._supervisor, self._clock) if once else None
+        self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
+        self._connect.on_message = self._on_message
+        self._topic_filters: dict[str, tuple[str, ...]] = {}
+        self._deployments = self._create_deployment_service(launch) if settings.accept_deployments else None
+        self._reloader = SourceReloader(sources, self._supervisor.reload_source)
+
+        self._notifier = SystemdNotifier()
+        self._watchdog = None if once else self._create_connection_watchdog()
+        self._status = StatusReporter(
+            settings,
+            self.device,
+            self.sender,
+            self._supervisor,
+            stream_names=StreamNameChecker(self.device, self._priorities),
+            identity=self._identity,
+            deployments=self._deployments,
+            single_run=self._single_run,
+            watchdog=self._watchdog,
+        )
+        self._status_at_s = 0.0
+        self._stop_signal_count = 0
+
+    def _create_supervisor(self, sources: list[FunctionSource], once: bool) -> FunctionSupervisor:
+        settings = self._settings
+        return FunctionSupervisor(
             sources,
             self._submit,
             SystemClock(),  # Rows get the machine's time, and are corrected on their way into the spool.
@@ -203,7 +172,16 @@ class Agent:
             device=self.device,
         )
 
-        self.sender = Sender(
+    def _create_sender(self, reconnect: ReconnectPolicy, clocks: LinuxClocks, rng: random.Random, once: bool) -> Sender:
+        settings = self._settings
+        send_window = SendWindow(
+            SendWindowSettings(settings.unacked_bytes_max, settings.stall_s),
+            rng,
+            lambda: secrets.token_bytes(acknowledgements.NONCE_BYTES),
+        )
+        send_window.clone_detector.restored_epochs = read_restored_epochs(settings.dir)
+
+        sender = Sender(
             self._spool,
             send_window,
             reconnect,
@@ -217,26 +195,12 @@ class Agent:
                 self._spool, clocks, settings.clock_wait_s, self._create_ca_time(clocks)
             ),
         )
-        self.sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
+
+        sender.health_reporter.will_wake_again = once and settings.send_interval_s > 0
         if settings.send_interval_s:
             keepalive_file = settings.dir / KEEPALIVE_FILE
-            self.sender.failover.idle_keepalive = IdleKeepalive(keepalive_file, has_proxy=bool(settings.proxy))
-
-        self._single_run = SingleRun(self._supervisor, self._clock) if once else None
-        self._calls = CallHandler(settings, self._supervisor, self.sender, lambda: self.get_status_fields("running"))
-        self._connect.on_message = self._on_message
-        self._topic_filters: dict[str, tuple[str, ...]] = {}
-        self._deployments = self._create_deployment_service(launch) if settings.accept_deployments else None
-        self._source_hashes = {source: _hash_source(source) for source in sources if not source.builtin}
-        self._reload_requested = False
-
-        self._status = StatusFile(settings.run_dir or None, f"agent-{self.device}")
-        self._status_at_s = 0.0
-        self._stuck_functions: set[str] = set()
-        self._notifier = SystemdNotifier()
-        self._watchdog = None if once else self._create_connection_watchdog()
-        self._sender_iterations = 0
-        self._stop_signal_count = 0
+            sender.failover.idle_keepalive = IdleKeepalive(keepalive_file, has_proxy=bool(settings.proxy))
+        return sender
 
     def _create_ca_time(self, clocks: LinuxClocks) -> CaTime | None:
         """Return None unless the certificate is from the built-in CA, and the state of the clock can be read."""
@@ -276,11 +240,6 @@ class Agent:
     @property
     def _is_stuck(self) -> bool:
         return self._watchdog is not None and self._watchdog.is_stuck
-
-    @property
-    def _is_clock_unset(self) -> bool:
-        corrector = self.sender.clock_corrector
-        return corrector is not None and bool(corrector.problem)
 
     def _stop(self) -> None:
         self._stop_signal_count += 1
@@ -332,7 +291,7 @@ class Agent:
             self._fork_server.close()
             self.sender.stop()
             self._supervisor.record_shutdown_losses()
-            self._write_status("stopped")
+            self._status.write("stopped")
             self._notifier.close()
             if self._watchdog is not None and self._watchdog.is_stuck:
                 self._watchdog.record_restart(self._clock.monotonic_s())
@@ -352,26 +311,12 @@ class Agent:
     def _install_signal_handlers(self) -> None:
         signal.set_wakeup_fd(self._supervisor.wake_descriptor, warn_on_full_buffer=False)
         handle_stop_signals(self._stop)
-        signal.signal(signal.SIGUSR1, lambda *_: self._request_reload())
-
-    def _request_reload(self) -> None:
-        self._reload_requested = True
-
-    def _reload_changed_files(self) -> None:
-        self._reload_requested = False
-        for source, previous_hash in self._source_hashes.items():
-            try:
-                check_syntax(Path(source.path))
-                self._source_hashes[source] = _hash_source(source)
-            except (EdgewaterError, OSError) as error:
-                log.warning("%s; the previous version keeps running", error)
-            if self._source_hashes[source] != previous_hash:
-                self._supervisor.reload_source(source)
+        signal.signal(signal.SIGUSR1, lambda *_: self._reloader.request())
 
     def _poll_while(self, condition: Callable[[], bool], state: str) -> None:
         while condition() and self.sender.failure is None:
-            if self._reload_requested:
-                self._reload_changed_files()
+            if self._reloader.is_requested:
+                self._reloader.reload_changed_files()
 
             until_status_s = self._status_at_s - self._clock.monotonic_s()
             timeout_s = min(until_status_s, self._calls.time_to_next_deadline_s)
@@ -388,14 +333,18 @@ class Agent:
             now_s = self._clock.monotonic_s()
             if now_s >= self._status_at_s:
                 self._status_at_s = now_s + _STATUS_INTERVAL_S
-                self._poll_certificate()
-                if self._watchdog is not None:
-                    self._watchdog.poll(bool(self.sender.status.connected_url), now_s)
-                if self._settings.send_interval_s:
-                    self._choose_flush_intervals()
-                self._calls.update_subscriptions()
-                self._write_status(state)
-                self._notify_systemd(now_s)
+                self._run_periodic_tasks(state, now_s)
+
+    def _run_periodic_tasks(self, state: str, now_s: float) -> None:
+        self._poll_certificate()
+        if self._watchdog is not None:
+            self._watchdog.poll(bool(self.sender.status.connected_url), now_s)
+        if self._settings.send_interval_s:
+            self._choose_flush_intervals()
+        self._calls.update_subscriptions()
+
+        self._status.write(state)
+        self._status.notify_systemd(self._notifier, now_s)
 
     def _poll_certificate(self) -> None:
         if self._identity is None or self._single_run is not None:
@@ -413,193 +362,29 @@ class Agent:
             is_urgent = has_trial or any(self._priorities.get(stream) == 0 for stream in streams)
             function.set_flush_interval(settings.flush_interval_s if is_urgent else settings.send_interval_s)
 
-    def _notify_systemd(self, now_s: float) -> None:
-        """Report readiness, liveness and status to systemd.
-
-        The sender's loop runs at least once a second unless it is blocked on the disk or a lock, so its progress feeds
-        the watchdog and the liveness endpoint.
-        """
-        if self._supervisor.has_started:
-            self._notifier.notify_ready()
-        if self.sender.iterations != self._sender_iterations:
-            self._sender_iterations = self.sender.iterations
-            self._notifier.ping_watchdog(now_s)
-            process_health.beat("sender")
-        sender = self.sender.status
-        bridge_state = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
-        text = f"connected to {sender.connected_url}, {bridge_state}" if sender.connected_url else "not connected"
-        problem = sender.last_error or self._supervisor.problem or self.sender.health_reporter.stuck_call
-        self._notifier.notify_status(f"{self.device}: {text}" + (f"; {problem}" if problem else ""), now_s)
-
     def _drain(self) -> int:
+        signals = self._stop_signal_count
+
+        def poll_until_next_signal(condition: Callable[[], bool]) -> None:
+            self._poll_while(lambda: condition() and self._stop_signal_count == signals, "draining")
+
+        drain = Drain(self._settings, self.sender, self._clock, poll_until_next_signal)
         if self._single_run is not None:
-            self._drain_single_run()
+            self._status.write("draining")  # The last report must have the outcome of the calls.
+            drain.wait_after_single_run()
+            is_online = self.sender.status.session_answered or self._clock.offset_us is not None
+            if is_online and not self._stop_signal_count:
+                self._renew_for_single_run()  # The first attempt may have preceded the network or the right time.
         elif self._settings.drain_timeout_s > 0:
-            self._drain_while(lambda: not self.sender.idle, self._settings.drain_timeout_s, self._stop_signal_count)
+            drain.wait_until_idle()
         else:
             return EXIT_OK
 
-        if self.sender.idle:
-            log.info("drained: everything accepted is durable in the log")
-            return EXIT_OK
-        log.warning(
-            "not drained: %s left in the spool %s for the next start",
-            count_of(self._spool.batches, "batch", "batches"),
-            self._settings.dir,
-        )
-        return EXIT_NOT_DRAINED
-
-    def _drain_while(self, condition: Callable[[], bool], timeout_s: float, signals: int) -> None:
-        """Poll until the condition is false, the time is over, or more than `signals` stop signals have arrived."""
-        end_s = self._clock.monotonic_s() + timeout_s
-        self._poll_while(
-            lambda: condition() and self._clock.monotonic_s() < end_s and self._stop_signal_count == signals,
-            "draining",
-        )
-
-    def _drain_single_run(self) -> None:
-        settings = self._settings
-        sender = self.sender
-        signals = self._stop_signal_count
-        self._write_status("draining")  # The last report must have the outcome of the calls.
-
-        # After the device is switched off, nothing can correct the rows that it measured with a wrong clock.
-        self._drain_while(lambda: sender.is_waiting_for_clock and self._is_clock_unset, settings.clock_wait_s, signals)
-        # The sender counts that wait from a bridge's first answer.
-        self._drain_while(
-            lambda: sender.is_waiting_for_clock and sender.status.session_answered, settings.clock_wait_s, signals
-        )
-
-        timeout_s = settings.drain_timeout_s or ONCE_DRAIN_TIMEOUT_S
-        self._drain_while(lambda: not (sender.idle and sender.status.session_answered), timeout_s, signals)
-        if not sender.status.session_answered:
-            log.warning("no bridge has answered, so the server may have missed this run")
-
-        is_online = sender.status.session_answered or self._clock.offset_us is not None
-        if is_online and not self._stop_signal_count:
-            self._renew_for_single_run()  # The first attempt may have preceded the network or the right time.
-
-    # -- status ------------------------------------------------------------------------------------------------
-
-    def _write_status(self, state: str) -> None:
-        certificate_problem = "" if self._identity is None else self._identity.problem
-        deployment_problem = "" if self._deployments is None else self._deployments.problem
-        run_problem = "" if self._single_run is None else self._single_run.problem
-        restart_problem = "" if self._watchdog is None else self._watchdog.problem
-        dead_threads = [notice["text"] for notice in self._status.threads.list_notices()]
-        self.sender.health_reporter.other_problem = join_problems(
-            (
-                certificate_problem,
-                deployment_problem,
-                run_problem,
-                self._supervisor.problem,
-                restart_problem,
-                *dead_threads,
-            )
-        )
-        self._report_stuck_calls()
-        self._status.write(self._build_status(state))
-
-    def _report_stuck_calls(self) -> None:
-        functions = self._supervisor.functions
-        stuck = {function.name: describe_stuck_call(function) for function in functions if function.stuck_s}
-        for name in stuck.keys() - self._stuck_functions:
-            log.warning("function %s", stuck[name])
-        self._stuck_functions = set(stuck)
-        self.sender.health_reporter.stuck_call = "; ".join(stuck.values())
+        return EXIT_OK if drain.report_outcome() else EXIT_NOT_DRAINED
 
     def get_status_fields(self, state: str) -> dict[str, Any]:
         """Return the JSON object of the status file, for `@support` and for the launcher's trial of an upgrade."""
-        return self._status.stamp(self._build_status(state)).to_document()
-
-    def _build_status(self, state: str) -> AgentStatus:
-        counts = self._spool.counts
-        sender = self.sender.status
-        uplink = self.sender.send_window
-        identity = self._identity
-
-        return AgentStatus(
-            state=state,
-            device=self.device,
-            ready=True,
-            batches_accepted=counts.accepted_batches,
-            rows_accepted=counts.accepted_rows,
-            batches_sent=sender.batches_sent,
-            rows_sent=sender.rows_sent,
-            bytes_sent=sender.bytes_sent,
-            messages_resent=sender.messages_resent,
-            batches_durable=counts.trimmed_batches,
-            rows_durable=counts.trimmed_rows,
-            batches_dropped=counts.dropped_batches,
-            rows_dropped=counts.dropped_rows,
-            batches_damaged=counts.damaged_batches,
-            rows_damaged=counts.damaged_rows,
-            spool_batches=self._spool.batches,
-            spool_bytes=self._spool.bytes,
-            spool_bytes_max=self._settings.spool_bytes_max,
-            unacked_bytes=uplink.unacked_bytes,
-            clock="not set" if self._is_clock_unset else "set",
-            connected=sender.connected_url,
-            bridge_answered=sender.session_answered,
-            connections=sender.connections,
-            reconnects=sender.reconnects,
-            hellos=sender.hellos,
-            last_error=sender.last_error,
-            stalled=self.sender.delivery.stalled,
-            function_rows_lost=self._supervisor.losses.rows,
-            function_messages_lost=self._supervisor.losses.messages,
-            functions=self._supervisor.describe_functions(),
-            notices=[*self.sender.spool_writer.list_notices(), *list_hints(self._supervisor.functions)],
-            warnings=self._stream_names.check(
-                (function.name, function.declaration) for function in self._supervisor.functions
-            ),
-            identity=None if identity is None else identity.status(),
-            alarms=[identity.problem] if identity is not None and identity.problem else [],
-            deployments=None if self._deployments is None else self._deployments.get_status_fields(),
-        )
-
-
-class AgentConnectionFactory:
-    """Creates the agent's MQTT connections.
-
-    The connections share one client id per certificate and one TLS context, which is loaded only if a URL needs it.
-    """
-
-    def __init__(self, settings: AgentSettings, device: str) -> None:
-        self._device = device
-        self.rotate_client_id()
-        self._settings = settings
-        self.on_message: MessageCallback = ignore_message
-        """The callback that receives messages for functions."""
-        self._topic = topics.ack_topic(device)
-        self._proxy = parse_proxy(settings.proxy)
-        self._tls: ssl.SSLContext | None = None
-        urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
-        if any(parse_mqtt_url(url).tls for url in urls):
-            if settings.identity:
-                self._tls = client_context(Path(settings.identity), MQTT_SERVICE)
-            else:
-                self._tls = create_anonymous_context(MQTT_SERVICE)
-
-    def rotate_client_id(self) -> None:
-        """Choose a new client id, so that the broker lets the next connection coexist with the current one."""
-        # The id is random so that a device and its clone, whose spools do not conflict, do not disconnect each other.
-        self._client_id = f"edgewater-{self._device}-{secrets.token_hex(4)}"
-
-    def __call__(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
-        return UplinkConnection(
-            url,
-            client_id=self._client_id,
-            topic=self._topic,
-            deliver=deliver,
-            take=self.on_message,
-            tls=self._tls,
-            proxy=self._proxy,
-            # A hello repairs the loss of an acknowledgement, so a metered link need not confirm each one.
-            topic_qos=0 if self._settings.send_interval_s else 1,
-            queued_bytes_max=self._settings.unacked_bytes_max,
-            version=self._settings.mqtt_version,
-        )
+        return self._status.get_fields(state)
 
 
 def _to_exit_error(failure: BaseException) -> BaseException:

@@ -27,7 +27,7 @@ from lake.doctor.table_checks import check_tables, get_expected_tables
 from lake.stores import paths
 from lake.stores.retries import retry_read
 from lake.stores.storage import DirectoryStorage, Storage
-from lake.tables.delta import delete_versions_before
+from lake.tables.delta_checkpoint import delete_versions_before
 from lake.tables.delta_log_cleanup import parse_checkpoint_versions
 from lake.tables.staging import read_blob
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint

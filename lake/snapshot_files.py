@@ -369,9 +369,7 @@ class SnapshotFiles:
             return convert_file_list(self._file_list(READINGS))
         cache = self._get_version_cache(table)
         if cache.file_list is None:
-            from lake.tables.delta import (
-                read_file_list,  # deltalake is slow to import, and most queries do not need it.
-            )
+            from lake.tables.delta_files import read_file_list  # Most queries do not need deltalake, a slow import.
 
             listed = read_file_list(self._storage, paths.table_folder(table), cache.version)
             expected = self._tables[table].files

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from edge_agent.agent import resolve_sources
+from edge_agent.function_sources import resolve_sources
 from edge_agent.functions.api import FunctionDeclaration
 from edge_agent.functions.cycle_check import describe_cycle
 from edge_agent.functions.supervision.admission import FUNCTIONS_MAX

@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.agent import AgentConnectionFactory
+from edge_agent.connection_factory import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
 from edge_agent.uplink.reconnect import ReconnectPolicy

@@ -234,6 +234,11 @@ class Sender:
         return self._submitted_count == self.spool_writer.resolved_count and self.spool.drained
 
     @property
+    def is_clock_unset(self) -> bool:
+        corrector = self.clock_corrector
+        return corrector is not None and bool(corrector.problem)
+
+    @property
     def is_waiting_for_clock(self) -> bool:
         """Whether rows are held back until the clock is set and their timestamps are corrected."""
         corrector = self.clock_corrector

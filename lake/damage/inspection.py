@@ -84,7 +84,7 @@ class LakeInspector:
 
     def find_entry(self, path: str) -> DeltaEntry | None:
         """Return a data file's entry in its Delta log, or None if it is not published or that log is unreadable."""
-        from lake.tables.delta import read_file_list  # Loading deltalake is slow.
+        from lake.tables.delta_files import read_file_list  # Loading deltalake is slow.
 
         _, table, name = path.split("/", 2)
         if table not in self._file_lists and (version := self._read_state(_get_versions).get(table)) is not None:
@@ -154,7 +154,7 @@ class LakeInspector:
         return MISSING
 
     def _check_delta_log(self, table: str) -> str | None:
-        from lake.tables.delta import PublishedTable, find_log_problem
+        from lake.tables.delta_log_checks import PublishedTable, find_log_problem
 
         def describe(log_state: LogState) -> PublishedTable | None:
             version = _get_versions(log_state).get(table)

@@ -14,7 +14,7 @@ from lake.commits import Commits
 from lake.damage.log_repair import load_intact_checkpoint, read_or_empty
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.delta import read_version
+from lake.tables.delta_files import read_version
 from lake.transaction_log.log_state import LogState
 
 __all__ = ["EarlierVersion", "RowSources", "find_row_sources"]

@@ -17,7 +17,7 @@ from lake.damage.data_files import WRONG_ENTRY
 from lake.snapshot_files import TableVersion
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.delta import read_file_list
+from lake.tables.delta_files import read_file_list
 from lake.tables.file_checksums import MISSING
 from lake.time_travel import resolve_snapshot
 from lake.transaction_log.log_state import LogState

@@ -37,7 +37,7 @@ class ErasedHistoryCleaner:
         erasure = coordinator.poll_state(lambda log_state: self._find_due_erasure(log_state, now_us))
         if erasure is None or self._snapshot is None or not coordinator.try_acquire_lease():
             return None
-        from lake.tables.delta import delete_versions_before  # Loading deltalake is slow.
+        from lake.tables.delta_checkpoint import delete_versions_before  # Loading deltalake is slow.
 
         # Records are deleted up to the second-newest checkpoint. The commits also expire an idle lake's snapshots.
         for _ in range(2):

@@ -98,7 +98,7 @@ class KeptHistory:
         return expired
 
     def _scan_table(self, table: str, replaced_paths: list[str], summary: _LogSummary, cutoff_us: int) -> list[str]:
-        from lake.tables.delta import read_version  # Loading deltalake is slow.
+        from lake.tables.delta_files import read_version  # Loading deltalake is slow.
 
         storage = self._context.storage
         log = paths.delta_log_folder(table)

@@ -87,7 +87,7 @@ class TableCache:
 
     def _load_table(self, name: str, version: int, now_s: float) -> CachedTable:
         # Imported here because deltalake takes 20 MB, and only the elected worker gets this far.
-        from lake.tables.delta import has_skipping_columns, read_file_list
+        from lake.tables.delta_files import has_skipping_columns, read_file_list
 
         listed = read_file_list(self._storage, paths.table_folder(name), version)
         file_paths = listed["path"].to_pylist()

@@ -25,7 +25,7 @@ from lake.query.engine import Relation, stream_query
 from lake.query.raw_rows import raw_rows_source, rechunk_batches
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.delta import read_file_list
+from lake.tables.delta_files import read_file_list
 from lake.tables.file_checksums import verify_file
 from lake.tables.parquet_writer import write_file
 from lake.tables.schema import conform_rows

@@ -1,7 +1,7 @@
 """The worker consumes batches from the message log and writes them to the lake exactly once.
 
     consuming/   fetches records from the message log, and buffers them
-    service.py   the event loop, which passes them on in micro-batches
+    service.py   the event loop, which passes them on in micro-batches; `assignment.py` holds its partitions
     positions/   restores the offset and the deduplication state of each assigned partition
     rows/        deduplicates and decodes the records, and runs the job's steps
     writing/     commits the rows together with the partitions' positions, and makes them visible to readers

@@ -46,6 +46,20 @@ class ReadPositions:
         self._buffer.reset(positions)
         self.pending_seeks.clear()
 
+    def drop_records(self) -> None:
+        """Drop the buffered records, and accept none until the next `reset()`."""
+        self._buffer.reset({})
+
+    def pause(self, partition: int, offset: int) -> None:
+        """Accept no records of the partition until `resume()` continues it at `offset`."""
+        self._buffer.pause(partition, offset)
+
+    async def resume(self, partitions: Iterable[int]) -> None:
+        await self.seek({number: self._buffer.resume(number) for number in partitions})
+
+    async def seek(self, positions: Mapping[int, int]) -> None:
+        await self._source.seek(positions)
+
     async def seek_back(
         self, record: ConsumedRecord, are_missing: Callable[[ConsumedRecord, int], Awaitable[bool]]
     ) -> int | None:

@@ -18,7 +18,8 @@ from edgewater.system.clock import ManualClock
 from lake.commits import ConsumerPosition
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
-from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.delta import DeltaLog
+from lake.tables.delta_files import read_file_list
 from lake.tables.delta_versions import merge_changes
 from lake.tables.schema import READINGS, columns_from_schema
 from lake.tables.staging import PositionUpdate

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.agent import AgentConnectionFactory
+from edge_agent.connection_factory import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
 from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Disconnected
 from edgewater_server.ca.sensor_passwords import add_sensor, remove_sensor

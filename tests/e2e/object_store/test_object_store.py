@@ -31,7 +31,7 @@ from lake.maintenance.scheduler import Maintenance
 from lake.stores import paths
 from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
-from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
+from lake.tables.delta_log_cache import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.transaction_log.log_state import LakeParameters
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.data.lake_rows import readings

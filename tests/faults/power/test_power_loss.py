@@ -18,7 +18,8 @@ import pytest
 
 from edgewater_server.log_server.catalog import CommittedOffset, OffsetStore
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.delta import DeltaLog
+from lake.tables.delta_files import read_file_list
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
 from tests.support.faults.failing_files import Call, watch_files

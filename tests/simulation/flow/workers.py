@@ -259,7 +259,8 @@ class Worker:
                 )
 
             self.service = WorkerService(settings, writer, self.source, lambda _: None, world.clock)
-            self.service.raise_alert = lambda text: world.checks.alarmed(self.name, text)  # type: ignore[method-assign]
+            self.service._intake._raise_alert = lambda text: world.checks.alarmed(self.name, text)
+            self.service._assignment._on_restored = lambda: None
             self.service.write_status = lambda *_: None  # type: ignore[method-assign]
             self._upkeep = FiberExecutor(1, "upkeep")
             for executor in self.executors:

@@ -338,7 +338,7 @@ class World:
         }
         threads = [executor.prefix for executor in self.workers[0].executors if executor.busy]
         service = self.workers[0].service
-        moving = [str(waits) for waits in service._pending_handovers.values()] if service is not None else []
+        moving = [str(waits) for waits in service._assignment.pending_handovers.values()] if service is not None else []
         return (
             f"spools hold {held}, functions wait {waiting}, on the way {len(self.up)}, lake and log at {lags}, pending "
             f"{list(self.checks.reference.pending)}, busy {threads}, {moving}, missing "
@@ -351,7 +351,7 @@ class World:
         ):
             return False
         service = self.workers[0].service
-        partitions = service._partitions if service is not None else {}
+        partitions = service._assignment.partitions if service is not None else {}
         for number in range(PARTITIONS):
             if number not in partitions or partitions[number].offset != self.log.part(LOG_BATCHES, number).synced:
                 return False

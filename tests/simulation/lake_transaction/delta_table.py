@@ -1,4 +1,4 @@
-"""A fake of the parts of deltalake's `DeltaTable` that `lake.tables.delta` uses.
+"""A fake of the parts of deltalake's `DeltaTable` that `lake.tables.delta_handle` uses.
 
 `test_delta_table.py` checks the following behaviour against the real library. A handle stays at the version it loaded
 until it is updated, even after its own commits. A commit is rejected if a newer version has the same application ID,

@@ -140,7 +140,7 @@ def patched(records_between: int) -> Iterator[None]:
     """The product's code with simulated tables, repeatable ids, and checkpoints after every few records."""
     with ExitStack() as stack:
         for name, value in {
-            "lake.tables.delta.DeltaTable": SimulatedDeltaTable,
+            "lake.tables.delta_handle.DeltaTable": SimulatedDeltaTable,
             "lake.stores.paths.new_id": _new_id,
             "lake.transaction_log.coordinator.ThreadPoolExecutor": _InTurn,
             "lake.transaction_log.coordinator.Renewal": nullcontext,  # by real time; test_lake_transactions.py has them

@@ -98,7 +98,7 @@ SABOTAGES = (
     ),
     Sabotage(
         "a table's commits are synced before the snapshot is published",
-        (Edit(f"{DELTA}commit", "self._sync(version)", "pass"),),
+        (Edit(f"{DELTA}_commit_through_deltalake", "self._sync(version)", "pass"),),
         "power losses",
     ),
     Sabotage(
@@ -187,8 +187,8 @@ SABOTAGES = (
         (
             Edit(
                 f"{DELTA}_commit",
-                "table.create_write_transaction(",
-                "DeltaTable(self._location).create_write_transaction(",
+                "table.commit(",
+                "DeltaHandle.open_latest(self._location).commit(",
             ),
         ),
         "two appliers",

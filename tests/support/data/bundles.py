@@ -17,14 +17,14 @@ _HANG = '__import__("time").sleep(1e6)'
 FAULTS = {
     "crashes": ("def rotate_client_id(", "def missing_method("),
     "hangs": (
-        "self._write_status(state)",
-        f"self._write_status(state); self.sender.status.session_answered and {_HANG}",
+        "self._status.write(state)",
+        f"self._status.write(state); self.sender.status.session_answered and {_HANG}",
     ),
     "cannot connect": ("url,\n            client_id=", '"mqtt://127.0.0.1:9", client_id='),
     "breaks a function": ("EXIT_OK = 0", 'EXIT_OK = 0\n__import__("os").environ["BREAKS_THE_COUNTER"] = "1"'),
     "has a new spool format": ("EXIT_OK = 0", "EXIT_OK = 0\nimport edge_agent.spool_file as f; f.VERSION += 1"),
 }
-"""Changes to `edge_agent/agent.py`."""
+"""Changes to `edge_agent/agent.py` or its connection factory."""
 
 _COUNTER = """
 import importlib.metadata, itertools, os, time

@@ -79,5 +79,5 @@ def check_snapshot(snapshot: lake.Snapshot) -> int:
 
 if __name__ == "__main__":
     checkpoint.RECORDS_BETWEEN_MIN = 4
-    delta.COMMITS_BETWEEN_CHECKPOINTS_REMOTE = 4
+    delta.COMMITS_BETWEEN_CHECKPOINTS_REMOTE = 4  # type: ignore[attr-defined]
     fill(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]))

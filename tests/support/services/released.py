@@ -70,17 +70,19 @@ def wheel_of(version: str, folder: Path, change: tuple[str, str] | None = None) 
     original = write_wheel(program, "edgewater", folder)
     original = original.rename(original.with_suffix(".zip"))  # The new wheel has the same name if `version` is today's.
     wheel = folder / f"edgewater-{version}-py3-none-any.whl"
+    changed_files = []
     with zipfile.ZipFile(original) as old, zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as new:
         for name in old.namelist():
             data = old.read(name).decode() if name.endswith((".py", "METADATA", "RECORD")) else ""
             if name.endswith("METADATA"):
                 data = data.replace(f"Version: {program.version}", f"Version: {version}", 1)
-            if change and name == "edge_agent/agent.py":
-                assert change[0] in data
+            if change and name in ("edge_agent/agent.py", "edge_agent/connection_factory.py") and change[0] in data:
                 data = data.replace(*change)
+                changed_files.append(name)
             renamed = name.replace(f"-{program.version}.dist-info", f"-{version}.dist-info")
             new.writestr(
                 renamed, data.replace(f"-{program.version}.dist-info", f"-{version}.dist-info") or old.read(name)
             )
+    assert change is None or len(changed_files) == 1, (change, changed_files)
     original.unlink()
     return wheel

@@ -20,7 +20,7 @@ from aiokafka.conn import create_conn
 from kafka import KafkaProducer
 
 import edgewater
-from edge_agent.agent import AgentConnectionFactory
+from edge_agent.connection_factory import AgentConnectionFactory
 from edge_agent.enrollment.client import renew
 from edge_agent.install.doctor_probes import _probe_broker
 from edge_agent.settings import AgentSettings

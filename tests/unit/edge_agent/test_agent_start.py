@@ -23,7 +23,7 @@ def test_broken_file_stops_only_an_agent_that_accepts_no_deployments(
     sources: list[str] = []
 
     def run(agent: Agent) -> int:
-        agent._reload_changed_files()
+        agent._reloader.reload_changed_files()
         sources.extend(function.source.path for function in agent._supervisor.functions)
         agent._supervisor.close()
         agent._spool.close()

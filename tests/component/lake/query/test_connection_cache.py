@@ -22,7 +22,7 @@ from lake.query import connection_cache, spill
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
 from lake.query.instance_setup import configure_instance
 from lake.query.syntax.sql_parser import parse_sql_to_json
-from lake.tables.delta import read_file_list
+from lake.tables.delta_files import read_file_list
 from tests.support.data.lake_rows import readings
 
 _COUNT = "SELECT count(*) FROM readings"
@@ -53,7 +53,7 @@ def made(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     parse_sql_to_json("SELECT 1")  # The parser has one instance for all queries, which is not counted.
     monkeypatch.setattr("duckdb.connect", connecting)
-    monkeypatch.setattr("lake.tables.delta.read_file_list", listing)
+    monkeypatch.setattr("lake.tables.delta_files.read_file_list", listing)
     return found
 
 

@@ -273,7 +273,7 @@ def test_idle_worker_catches_up_with_another_workers_position() -> None:
         await until_async(lambda: world.written(made), "the other's rows")
         await other.stop()
         await other_run
-        world.service._next_idle_check_s = 0.0
+        world.service._check._next_idle_check_s = 0.0
         await until_async(lambda: world.sought == [{0: 4}], "the seek to the chain's offset")
 
     run(world, scenario)
@@ -395,7 +395,7 @@ def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
 
 def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     """No later record arrives to reveal the gap."""
-    monkeypatch.setattr("stream_jobs.worker.service._IDLE_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("stream_jobs.worker.assignment_check._IDLE_CHECK_INTERVAL_S", 0.01)
     world = World()
 
     async def scenario() -> None:
@@ -410,7 +410,7 @@ def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: py
 
 def test_idle_worker_reports_that_it_cannot_reach_the_log_until_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its lag is 0 meanwhile, because it does not learn of new records."""
-    monkeypatch.setattr("stream_jobs.worker.service._IDLE_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr("stream_jobs.worker.assignment_check._IDLE_CHECK_INTERVAL_S", 0.01)
     world = World()
 
     def refuse(*_: object) -> None:
@@ -649,7 +649,7 @@ def test_assignment_during_a_long_call_is_reported_as_stalled_and_completes_afte
         await world.deliver()
         await until_async(called.is_set, "the call")
 
-        monkeypatch.setattr("stream_jobs.worker.service._MICRO_BATCH_WAIT_S", 0.01)
+        monkeypatch.setattr("stream_jobs.worker.assignment._MICRO_BATCH_WAIT_S", 0.01)
         assert await world.service.on_assigned([0]) == {}
         await until_async(lambda: "its share of the partitions" in world.reports[-1]["stalled"], "the problem")
 

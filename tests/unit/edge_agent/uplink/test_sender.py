@@ -13,7 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from edge_agent.agent import Agent, AgentConnectionFactory, resolve_sources
+from edge_agent.agent import Agent
+from edge_agent.connection_factory import AgentConnectionFactory
+from edge_agent.function_sources import resolve_sources
 from edge_agent.functions.supervision.process_handle import FunctionSource
 from edge_agent.settings import (
     AgentSettings,
@@ -649,8 +651,8 @@ def test_health_report_has_a_certificate_problem_before_a_function_problem(
 ) -> None:
     agent = Agent(AgentSettings(device="pump", dir=tmp_path, mqtt="mqtt://a"), ())
     agent._supervisor.functions[0].last_error = "no sensor"
-    agent._identity = SimpleNamespace(problem=certificate, status=dict)  # type: ignore[assignment]
-    agent._write_status("running")
+    agent._status._identity = SimpleNamespace(problem=certificate, status=dict)  # type: ignore[assignment]
+    agent._status.write("running")
     assert agent.sender.health_reporter.other_problem == told
     agent._supervisor.close()
     agent.sender.spool.close()

@@ -53,7 +53,7 @@ class Site:
             fields = self.agent.get_status_fields("running") | {"connected": "yes", "bridge_answered": True}
             return build_status_report(observed(agent=fields), None)
         self._now_s += 2
-        self.agent._write_status("running")
+        self.agent._status.write("running")
         broker: Any = self
         self.agent.sender.health_reporter.send_if_due(broker, self._now_s)
         return build_report(self._tracker)

@@ -11,7 +11,8 @@ from deltalake import DeltaTable
 
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import DeltaLog, read_file_list
+from lake.tables.delta import DeltaLog
+from lake.tables.delta_files import read_file_list
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, RemovedFile, TableChange
 
@@ -96,7 +97,7 @@ def test_version_after_a_cached_one_is_written_without_deltalake(
         data_change=False,
     )
     with monkeypatch.context() as without:
-        without.setattr("lake.tables.delta.DeltaTable", _never)
+        without.setattr("lake.tables.delta_handle.DeltaTable", _never)
         for number in (5, 6):
             log.start_from(number - 1)
             assert log.can_commit_directly(COLUMNS)

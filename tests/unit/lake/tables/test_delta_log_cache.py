@@ -12,7 +12,10 @@ import pytest
 from deltalake import DeltaTable
 
 from lake.stores.storage import DirectoryStorage
-from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS_REMOTE, DeltaLog, delete_versions_before, read_file_list
+from lake.tables.delta import DeltaLog
+from lake.tables.delta_checkpoint import delete_versions_before
+from lake.tables.delta_files import read_file_list
+from lake.tables.delta_log_cache import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import File, TableChange
 

@@ -54,7 +54,7 @@ def test_partition_waits_at_in_marker_until_the_old_partition_is_written() -> No
         world.positions = {1: 0}
         await world.deliver()
         await until_async(
-            lambda: bool(world.service._pending_handovers and world.lake.row_count("readings")), "the wait"
+            lambda: bool(world.service._assignment.pending_handovers and world.lake.row_count("readings")), "the wait"
         )
         assert [row["device"] for row in world.lake.rows("readings")] == [OTHER] * 2
         assert world.service._build_status("")["moving"] == [
