@@ -44,8 +44,9 @@ from stream_jobs.mappings.mqtt_source.erasure_notes import ErasureNotes
 from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
 from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering, MappedBatch
-from stream_jobs.mappings.writing.log_writer import EncodedRecord, LogEntry, MappingLogWriter
+from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker

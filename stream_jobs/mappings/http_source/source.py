@@ -26,8 +26,9 @@ from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.writing.append_queue import EncodedRecord
 from stream_jobs.mappings.writing.collector import BatchCollector
-from stream_jobs.mappings.writing.log_writer import EncodedRecord, MappingLogWriter
+from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 
 from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp

@@ -99,9 +99,11 @@ class Harness:
 
     def store(self, numbers=None):
         """Make the log's pending entries durable, or those with these numbers."""
-        for number in numbers or [*self.log_writer._entries]:
-            entry = self.log_writer._entries.pop(number)
-            self.log_writer.bytes -= entry.bytes
+        queue = self.log_writer._queue
+        for number in numbers or [*queue._entries]:
+            entry = queue[number]
+            queue.start_attempt(number)
+            queue.remove(number)
             self.service._on_durable(entry)
             if isinstance(entry, MappedBatch):
                 header, body = try_decode_header(entry.encode_message())

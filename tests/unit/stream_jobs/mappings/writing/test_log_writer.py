@@ -23,8 +23,9 @@ from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering, MappedBatch
-from stream_jobs.mappings.writing.log_writer import EncodedRecord, LogEntry, MappingLogWriter
+from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 
 MAPPING = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
 
