@@ -8,7 +8,8 @@ A retained message, a last will and an availability message give rows like any o
 gateway. They therefore do not count as signs that the device is online.
 
 Guarantees: each message is counted. Its values are in the decoded items or in a dead letter, unless the mapping drops
-them. Values that are left out of an otherwise valid message get a dead letter of their own (`partial_letters.py`).
+them. Values that are left out of an otherwise valid message get a dead letter of their own (see
+`decoding/partial_letters.py`).
 
 Limits: each mapping encodes at most RATE_MAX dead letters per second, counts those beyond that, and raises at most one
 alert per minute about them. It raises at most one more about values that it left out.
@@ -150,17 +151,20 @@ class MappingMessageHandler:
         self.decoder = MessageDecoder(mapping, payload_bytes_max)
         if predecessor is not None and predecessor.mapping.format == mapping.format:
             self.decoder.sparkplug = predecessor.decoder.sparkplug
+
         self._payload_bytes_max = payload_bytes_max
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
+
         self._activity = DeviceActivity()
         self._reported_messages = self.counts.messages
         self._left_out_alarm_at_s = 0.0
         self._reported_times_of_receipt = self.counts.times_of_receipt
         self._time_alarm_at_s = 0.0
         self._line_alarms_at_s: dict[str, float] = {}
+
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
 
@@ -199,7 +203,10 @@ class MappingMessageHandler:
             self.count_items(topic, payload, items, received_us, retained=retained)
         elif not dead_letters:
             self.counts.ignored += 1
-        return items, [letter for letter in dead_letters if letter is not None] if dead_letters else []
+
+        if not dead_letters:
+            return items, []
+        return items, [letter for letter in dead_letters if letter is not None]
 
     def _decode_lines(
         self, topic: str, payload: bytes, received_us: int
@@ -235,8 +242,10 @@ class MappingMessageHandler:
         return self._count_dead_letter(dead_letter)
 
     def _count_dead_letter(self, dead_letter: bytes | None) -> bytes | None:
-        self.counts.dead_letters += dead_letter is not None
-        self.counts.dead_letters_dropped += dead_letter is None
+        if dead_letter is None:
+            self.counts.dead_letters_dropped += 1
+        else:
+            self.counts.dead_letters += 1
         return dead_letter
 
     def count_items(
@@ -247,6 +256,7 @@ class MappingMessageHandler:
         is_live = not (retained or payload in _AVAILABILITY_PAYLOADS or _is_availability_topic(topic))
         activity = self._activity
         rows_by_device = activity.rows if is_live else activity.indirect_rows
+
         for item in items:
             rows = item.rows
             counts.rows += rows
@@ -257,6 +267,7 @@ class MappingMessageHandler:
                 activity.clock_offsets_us[item.device] = item.time_us - received_us
             if item.left_out:
                 self._report_skipped_values(topic, item.left_out)
+
         if self.decoder.device_names.collisions or self.decoder.device_names.twins:
             self._report_name_collisions()
 
@@ -268,8 +279,13 @@ class MappingMessageHandler:
     def take_rebirth_request(self) -> tuple[str, bytes] | None:
         """Return the topic and payload to publish if the last message needs the births of its Sparkplug node."""
         nodes = self.decoder.sparkplug
-        topic = nodes.take_rebirth_topic(self._clock.monotonic_s()) if nodes and self.mapping.rebirth else None
-        return None if topic is None else (topic, encode_rebirth_request(self._clock.time_us()))
+        if nodes is None or not self.mapping.rebirth:
+            return None
+
+        topic = nodes.take_rebirth_topic(self._clock.monotonic_s())
+        if topic is None:
+            return None
+        return topic, encode_rebirth_request(self._clock.time_us())
 
     def handle_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
         """Decode an array of objects with the same layout. For any other message, return None; call `handle()` then."""
@@ -292,12 +308,15 @@ class MappingMessageHandler:
         Return that number, or 0 if their layouts differ. The caller must call `handle()` for the others.
         """
         if any(map(_is_availability_topic, {*topics})) or not _AVAILABILITY_PAYLOADS.isdisjoint(payloads):
-            return 0
+            return 0  # Only `handle()` counts rows that are no sign of life.
+
         items = self.decoder.decode_uniform(topics, payloads, received_us)
         if items is None:
             return 0
         added = add(items)
-        self._count_uniform(items if added == len(topics) else items.select(range(added)), added, received_us)
+        if added < len(topics):
+            items = items.select(range(added))
+        self._count_uniform(items, added, received_us)
         return added
 
     def _count_uniform(self, items: UniformItems, messages: int, received_us: Sequence[int]) -> None:
@@ -305,13 +324,16 @@ class MappingMessageHandler:
         self.counts.messages += messages
         self.counts.rows += rows * len(items.devices)
         self.counts.times_of_receipt += rows * len(items.untimed)
+
         self._activity.rows.update(items.devices * rows)
         if len(items.untimed) < len(items.devices):
             offsets = zip(items.devices, map(operator.sub, items.times_us, received_us), strict=True)
             untimed = {*items.untimed}
-            self._activity.clock_offsets_us.update(
-                (offset for index, offset in enumerate(offsets) if index not in untimed) if untimed else offsets
-            )
+            clock_offsets_us = self._activity.clock_offsets_us
+            if untimed:
+                clock_offsets_us.update(offset for index, offset in enumerate(offsets) if index not in untimed)
+            else:
+                clock_offsets_us.update(offsets)
         self._report_name_collisions()
 
     def report_activity(self) -> None:

@@ -1,6 +1,6 @@
 """Watch the settings file of the mapping process, and give its mappings to the running sources when it is saved.
 
-Under `edgewater up`, the file that is read is the last good copy (see `last_good_files.py`).
+Under `edgewater up`, the last good copy of the file is read (see `edgewater/system/shared_files/last_good_files.py`).
 
 Guarantees: a version that cannot be loaded or started leaves the last good one running, and is named in the status. A
 new reader of a Kafka topic shows only in its thread whether it can start, so a version is on trial until it has.
@@ -74,7 +74,7 @@ class MappingReloader:
 
     @property
     def is_reloading(self) -> bool:
-        """Whether a saved version is waiting to be loaded, is on trial, or is being rolled back."""
+        """True if a saved version is waiting to be loaded, is on trial, or is being rolled back."""
         return self._load_at_s < math.inf or self._trial is not None or self._must_restore
 
     def tick(self, sources: MappingSources, now_s: float) -> None:
@@ -137,6 +137,7 @@ class MappingReloader:
     def _follow_trial(self) -> None:
         if self._trial is None:
             return
+
         # The states are read first, because a reader that fails sets `failure` before its state.
         is_starting = any(reader.state == "connecting" for reader in self._readers_on_trial)
         failure = next((reader.failure for reader in self._readers_on_trial if reader.failure), None)
@@ -144,7 +145,7 @@ class MappingReloader:
             self._reject(self._trial.digest, failure)
             self._must_restore = True
         elif is_starting:
-            return
+            return  # The trial continues.
         else:
             self._good = self._trial
             _log.info("%s was saved; running %s", self._path, count_of(len(self._good.mappings), "mapping"))

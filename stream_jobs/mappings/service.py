@@ -1,14 +1,14 @@
 """The mapping process: receive third-party messages and append their rows to the message log.
 
 A mapping is a set of rules that turns such messages into rows. "Session" here means an MQTT session. A "producer
-session" is something else: a numbered series of batches in the log (see `collector.py`).
+session" is something else: a numbered series of batches in the log (see `writing/collector.py`).
 
 A single thread runs an event loop with one MQTT session per mapping and broker. Each message is decoded immediately.
 Its rows are collected for `flush_interval_s` and appended as a batch, or earlier if the broker waits for
-acknowledgements (see `flush_schedule.py`). Mappings of Kafka topics run in their own threads; see `kafka_source/`.
-HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`. Saved mappings replace
-the running ones without a restart; see `reloader.py` and `sources.py`. If several services have a mapping, only its
-owner runs it; see `standby/`.
+acknowledgements (see `mqtt_source/flush_schedule.py`). Mappings of Kafka topics run in their own threads; see
+`kafka_source/`. HTTP requests arrive in another thread, and are decoded in this loop; see `http_source/`. Saved
+mappings replace the running ones without a restart; see `reloader.py` and `sources.py`. If several services have a
+mapping, only its owner runs it; see `standby/`.
 
 Guarantees: at least once. A message is acknowledged to its broker once the log has its rows (acks=all). `kill -9` loses
 nothing that the broker's session holds: unacknowledged messages are redelivered and may be written twice. Messages
@@ -102,6 +102,7 @@ class MappingService:
         self._alerts = ServiceAlertLog()
         self._devices = PresenceTracker(settings.devices_max)
         self._devices_lock = threading.Lock()
+
         self._numbers = BatchNumbering(settings.devices_max, lambda: secrets.randbits(32))
         self._log_writer = log_writer(settings, self._numbers, self._clock, self._on_durable, self._alert)
         self._collector = BatchCollector(settings.batch_rows_max, self._log_writer.sessions.name_for_device)
@@ -117,12 +118,15 @@ class MappingService:
         )
         self._sources.set_mappings(mappings)
         self._ownership = MappingOwnership(settings, self._sources) if joins_group else None
+
         journal = JournalAccess.from_environment()
         self._erasures = None if journal is None else ErasureNotes(journal.folder)
         self._turn_bytes = 0
+
         self._status = StatusFile(settings.run_dir or None, settings.name)
         self._dead_letter_watch = DeadLetterWatch()
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
+
         self._durable_batches = self._durable_rows = 0
         self._stopping = False
         self._ready: bool | None = None
@@ -225,6 +229,7 @@ class MappingService:
             self._log_writer.put(EncodedRecord(device, "", value, None))
         self._log_writer.send()
         self._log_writer.process_results()
+
         for session in self._sources.sessions:
             session.acknowledge()
             session.report_activity()
@@ -241,6 +246,7 @@ class MappingService:
                 session.connection.pause()
             elif self._may_use(session):
                 session.connection.tick(now_s)
+
             if session.connection.subscription_refused and not session.refused:
                 self._record_alert(  # The connection has logged it.
                     f"mapping {session.mapping.name}: the broker {session.connection.name} refuses the subscription to "
@@ -252,7 +258,9 @@ class MappingService:
     def _may_use(self, session: BrokerSession) -> bool:
         # Without the log, the service cannot tell whether its partner has returned and has taken the session.
         is_cut_off = self._ownership is not None and self._ownership.has_had_partner and not self._log_writer.ready
-        return session.connection.connected if is_cut_off else not self._sources.is_waiting(session)
+        if is_cut_off:
+            return session.connection.connected
+        return not self._sources.is_waiting(session)
 
     def _poll_sockets(self, now_s: float) -> dict[int, int]:
         """Wait for I/O or for the next timer, and return the events by file descriptor."""
@@ -263,13 +271,17 @@ class MappingService:
         has_capacity = self._has_capacity
         for connection in connections:
             connection.register(poll, reading=has_capacity)
+
         unread = has_capacity and any(connection.unread for connection in connections)
         if self._sources.http is not None:
             unread |= (has_capacity and self._sources.http.queue.has_admitted) or self._sources.http.is_flush_due(now_s)
-        if not unread and any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sources.sessions):
+        if unread:
+            return dict(poll.poll(0))
+
+        if any(len(session.acknowledgements) >= _FLOOD_MESSAGES for session in self._sources.sessions):
             time.sleep(_GATHER_S)
             now_s += _GATHER_S
-        return dict(poll.poll(0 if unread else max(0.0, due_s - now_s) * 1000))
+        return dict(poll.poll(max(0.0, due_s - now_s) * 1000))
 
     def _serve_turns(self, ready: dict[int, int]) -> None:
         """Give each mapping a turn. Those that find no capacity left go first the next time."""
@@ -299,6 +311,7 @@ class MappingService:
         if pending is None:
             session.counts.redelivered += 1
             return self._has_capacity
+
         has_rows = self._collect(session, message, pending, arrived_us)
         pending.left -= 1
         session.flush_schedule.on_message(
@@ -317,12 +330,14 @@ class MappingService:
         if array is not None:
             self._collector.add_array(handler.mapping, array, pending)
             return True
+
         items, dead_letters = handler.handle(
             message.topic, message.payload, time_us, retained=message.retained, erased=erased
         )
         for dead_letter in dead_letters:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
+
         if not items and session.connection.connected and (request := handler.take_rebirth_request()):
             session.connection.publish_qos0(*request)
         for item in items:
@@ -391,8 +406,10 @@ class MappingService:
                 for name in self._sources.http.queue.admitted:
                     self._sources.http.decode_turn(name)
                 self._append_and_acknowledge()
+
         self._flush()
         self._drain(deadline_s)
+
         for device, value in self._numbers.close_idle_sessions(everything=True):
             self._log_writer.put(EncodedRecord(device, "", value, None))
         self._drain(deadline_s)

@@ -1,4 +1,4 @@
-"""Settings of the mapping process, from the section `[mapping]`. `config.py` parses the `[[mappings]]` themselves.
+"""Settings of the mapping process, from the section `[mapping]`. `definition/` parses the `[[mappings]]` themselves.
 
 The mapping process turns third-party messages into rows in the message log.
 

@@ -18,6 +18,7 @@ def describe_sources(sources: MappingSources) -> MappingStatus:
     writers = sources.log_writers
     closed = sources.closed_totals
     used_sessions = [session for session in sources.sessions if session.role is not Role.STANDBY]
+
     return MappingStatus(
         ready=sources.is_ready,
         mqtt=_describe_mqtt(used_sessions),
@@ -52,15 +53,14 @@ def _describe_mqtt(sessions: list[BrokerSession]) -> str:
 
 
 def _describe_mappings(sources: MappingSources) -> list[MappingEntry]:
-    entries = [
-        sessions[0].counts.to_entry(name)
-        | {
-            "topic": sessions[0].mapping.topic,
-            "mqtt": _combine_states([session.state for session in sessions]),
-            "unacknowledged": sum(len(session.acknowledgements) for session in sessions),
-        }
-        for name, sessions in sources.sessions_by_mapping.items()
-    ]
+    entries = []
+    for name, sessions in sources.sessions_by_mapping.items():
+        entry = sessions[0].counts.to_entry(name)
+        entry["topic"] = sessions[0].mapping.topic
+        entry["mqtt"] = _combine_states([session.state for session in sessions])
+        entry["unacknowledged"] = sum(len(session.acknowledgements) for session in sessions)
+        entries.append(entry)
+
     entries += [source.status() for source in sources.kafka_by_mapping.values()]
     if sources.http is not None:
         entries += map(sources.http.get_mapping_status, sources.http.handlers)
@@ -72,15 +72,16 @@ def _describe_brokers(sessions: list[BrokerSession]) -> list[BrokerEntry]:
     brokers: dict[str, list[BrokerSession]] = {}
     for session in sessions:
         brokers.setdefault(session.connection.name, []).append(session)
-    return [
-        {
-            "broker": name,
-            "state": _combine_states([session.state for session in at_broker]),
-            "connects": sum(session.connection.connects for session in at_broker),
-        }
-        for name, at_broker in brokers.items()
-    ]
+
+    entries: list[BrokerEntry] = []
+    for name, at_broker in brokers.items():
+        state = _combine_states([session.state for session in at_broker])
+        connects = sum(session.connection.connects for session in at_broker)
+        entries.append({"broker": name, "state": state, "connects": connects})
+    return entries
 
 
 def _combine_states(states: list[str]) -> str:
-    return states[0] if len(set(states)) == 1 else f"{states.count('connected')} of {len(states)} connected"
+    if len(set(states)) == 1:
+        return states[0]
+    return f"{states.count('connected')} of {len(states)} connected"

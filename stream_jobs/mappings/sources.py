@@ -45,7 +45,7 @@ _QUIET_S = 0.3
 
 @dataclass(slots=True)
 class ClosedTotals:
-    """What the sources that are closed have counted, so that the service's totals never fall."""
+    """The counts of the sources that are closed, so that the service's totals never fall."""
 
     connects: int = 0
     durable_batches: int = 0
@@ -119,7 +119,7 @@ class MappingSources:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the log is connected, and every mapping stands by or is connected to a broker or to its Kafka."""
+        """True if the log is connected, and every mapping stands by or is connected to a broker or to its Kafka."""
         return (self._log_writer.ready or not self.uses_log_writer) and all(map(self._is_mapping_ready, self._handlers))
 
     def _is_mapping_ready(self, name: str) -> bool:
@@ -132,7 +132,7 @@ class MappingSources:
 
     @property
     def is_draining(self) -> bool:
-        """Whether sources of earlier mappings are still open. `set_mappings()` must wait for them."""
+        """True while sources of earlier mappings are still open. `set_mappings()` must wait for them."""
         is_port_unused = self.http is not None and not self.http.handlers
         return bool(self._leaving_sessions or self._leaving_kafka or is_port_unused)
 
@@ -309,7 +309,9 @@ class MappingSources:
         return source
 
     def _list_turns(self) -> None:
-        self.turns = [*self.sessions, *(self.http.queue.admitted if self.http else ())]
+        self.turns = [*self.sessions]
+        if self.http is not None:
+            self.turns += self.http.queue.admitted
 
     # Starting and closing
 

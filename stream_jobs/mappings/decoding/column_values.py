@@ -1,4 +1,4 @@
-"""Convert a third-party message to a row, for mappings (see `rules.py`) that declare their own columns. No I/O.
+"""Convert a third-party message to a row, for mappings that declare their own columns. No I/O.
 
 Numbers and booleans are read as a mapping without columns reads them (`edgewater/protocol/reading_values.py`). A value
 that its column's type cannot hold is an odd cell, which is sent in a sibling column.
@@ -37,7 +37,9 @@ def _convert_cell(column: ColumnRule, value: Any, rule: MappingRule, received_us
         return _to_text(value, column)
     if column.type == "timestamp":
         time_us = parse_time_us(value, rule.timezone, received_us)
-        return OddCell("string", _to_text(value, column)) if time_us is None else time_us
+        if time_us is None:
+            return OddCell("string", _to_text(value, column))
+        return time_us
 
     number = _read_number(value, column, rule)
     if number is None or isinstance(number, OddCell):

@@ -6,7 +6,7 @@ JSON or a duplicate key is rejected. Text that is not JSON is a plain value.
 Every preset and format goes through the same stages:
 
 1. The format parses the payload (`formats/`).
-2. The preset or `items` splits it into messages (`vendor_formats.py`, `lorawan.py`, `items.py`).
+2. The preset or `items` splits it into messages (`vendors/`, `items.py`).
 3. This module finds the device and the time of each message.
 4. The mapping's keys select, name and convert its values (`reading_collector.py`, or `column_values.py`).
 
@@ -61,6 +61,14 @@ _ARRAY_OBJECTS_MIN = 6
 """Fewer objects are decoded faster one by one than as columns."""
 
 
+def _allows_fast_path(rule: MappingRule) -> bool:
+    """Return True if the rule stores the numbers of one object as they are, under names that no value changes."""
+    splits_payload = rule.unpack or rule.items
+    computes_names = rule.reading.fields or rule.prefix
+    has_special_times = rule.time_parts or rule.time_format or rule.keeps_old_times
+    return not (splits_payload or computes_names or has_special_times or rule.scales)
+
+
 def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
     route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts), FieldKeys.create(rule))
 
@@ -104,15 +112,12 @@ class MessageDecoder:
         self._payload_bytes_max = payload_bytes_max
         self._routes: dict[str, TopicRoute | None] = {}
         self.lines = LineDecoder(mapping, payload_bytes_max, self.decode_value)
-        self._fast_paths = {
-            id(rule): _create_fast_path(rule)
-            for rule in mapping.rules
-            if mapping.stream == READINGS
-            and mapping.format == "json"
-            and only_paths is None
-            and not (rule.unpack or rule.items or rule.reading.fields or rule.scales)
-            and not (rule.prefix or rule.time_parts or rule.time_format or rule.keeps_old_times)
-        }
+
+        self._fast_paths: dict[int, FlatJsonReader] = {}
+        if mapping.stream == READINGS and mapping.format == "json" and only_paths is None:
+            for rule in mapping.rules:
+                if _allows_fast_path(rule):
+                    self._fast_paths[id(rule)] = _create_fast_path(rule)
 
     def decode(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> list[DecodedItem]:
         """Return the items of one message, which are none if nothing in it is mapped.
@@ -125,14 +130,16 @@ class MessageDecoder:
                 return self._decode_sparkplug(self.sparkplug, topic, payload, received_us)
             route = self._routes.get(topic) or self._get_route(topic)
             if route is None:
-                return []
+                return []  # The mapping skips this topic.
             check_payload_size(payload, self._payload_bytes_max)
+
             if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
                 rule = route.rule
                 fields, readings, size = flat
                 device = route.device or self._resolve_device(rule, topic, fields.get)
                 at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
                 return [DecodedItem(device, at_us or received_us, at_us is None, readings, (), size)]
+
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
             value = PARSERS[self.mapping.format](payload)
@@ -142,8 +149,11 @@ class MessageDecoder:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
+
         items = self.decode_value(topic, value, received_us)
-        return _check_letter_size(items, payload) if items and items[0].left_out else items
+        if items and items[0].left_out:
+            return _check_letter_size(items, payload)
+        return items
 
     def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
         """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
@@ -165,6 +175,7 @@ class MessageDecoder:
                 raise
             nodes.cancel_rebirth()
             return []
+
         items = []
         for source, value in messages[:1]:
             items += _check_letter_size(self.decode_value(source, value, received_us), payload)
@@ -183,6 +194,7 @@ class MessageDecoder:
             route, messages = _split_payload(route, topic, value, received_us)
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
+
             left_out = LeftOut(self._only_paths)
             items: list[DecodedItem] = []
             value_count = 0
@@ -191,6 +203,7 @@ class MessageDecoder:
                 left_out.index += 1
                 if item is None:
                     continue
+
                 value_count += item.count_values() if item.texts else len(item.readings) or 1
                 if value_count > READINGS_MAX:
                     raise DecodeError(describe_too_many_readings())
@@ -202,6 +215,7 @@ class MessageDecoder:
             raise
         except RejectError as error:
             raise DecodeError(str(error)) from None
+
         if left_out.reasons:
             if not items:
                 raise DecodeError(left_out.reasons[0])
@@ -217,28 +231,34 @@ class MessageDecoder:
         try:
             routes = [route for topic in topics if (route := self._routes.get(topic) or self._get_route(topic))]
             if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
-                return None
+                return None  # A topic is skipped, or a payload is too large.
+
             rule = routes[0].rule
             flat = routes[0].flat
             if flat is None or {route.flat for route in routes} != {flat}:
-                return None
+                return None  # The messages do not share one rule with a fast path.
             if (columns := flat.read_uniform(payloads, (route.reading for route in routes))) is None:
                 return None
             return self._to_uniform_items(rule, topics, [route.device for route in routes], columns, received_us)
         except RejectError:
-            return None
+            return None  # `decode()` finds the message that is at fault, and the reason.
 
     def decode_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
         """Decode a valid message that is an array of flat objects with the same layout. Otherwise return None."""
         if payload.count(b"{") < _ARRAY_OBJECTS_MIN:
             return None
+
         try:
             route = self._routes.get(topic) or self._get_route(topic)
             if route is None or route.flat is None or len(payload) > self._payload_bytes_max:
                 return None
-            columns = None if _may_index_array(route.rule) else route.flat.read_array(payload, route.reading)
+            if _may_index_array(route.rule):
+                return None
+
+            columns = route.flat.read_array(payload, route.reading)
             if columns is None or is_senml(columns.objects):
                 return None
+
             count = len(columns.objects)
             if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
                 return None
@@ -246,7 +266,7 @@ class MessageDecoder:
                 route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count
             )
         except RejectError:
-            return None
+            return None  # `decode()` reports the reason.
 
     def _to_uniform_items(
         self,
@@ -262,6 +282,7 @@ class MessageDecoder:
                 self._resolve_device(rule, topic, value.get)
                 for topic, value in zip(topics, columns.objects, strict=True)
             ]
+
         if rule.time and rule.time in columns.fields:
             times_us, untimed = parse_times_us(columns.fields[rule.time], rule.timezone, received_us)
         else:
@@ -270,32 +291,38 @@ class MessageDecoder:
         return UniformItems(devices, times_us, untimed, columns.readings, columns.bytes)
 
     def _get_route(self, topic: str) -> TopicRoute | None:
-        cached = self._routes.get(topic, ...)
+        cached = self._routes.get(topic, ...)  # None is cached too, for a topic that is skipped.
         if cached is not ...:
             return cached
-        rule = self.mapping.rule_for(topic)
-        route = None
-        if rule is not None:
-            device = "" if rule.device.fields else self._resolve_device(rule, topic, _no_fields)
-            reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
-            is_typed = self.mapping.format in ("influx", "sparkplug")
-            # In these formats the time is outside the values, so a value may have the name of the time field.
-            ignore = _ignored_fields(rule.ignore, "" if is_typed else rule.time, rule.time_parts)
-            route = TopicRoute(
-                rule,
-                device,
-                reading,
-                ignore,
-                self._keys[id(rule)],
-                self._fast_paths.get(id(rule)),
-                declares_strings=is_typed,
-                keeps_empty_texts=self.mapping.format != "text",
-            )
+
+        route = self._compute_route(topic)
         if len(self._routes) >= TOPIC_CACHE_SIZE:
             self._routes.clear()
         if len(topic) <= _CACHED_CHARACTERS_MAX:
             self._routes[topic] = route
         return route
+
+    def _compute_route(self, topic: str) -> TopicRoute | None:
+        rule = self.mapping.rule_for(topic)
+        if rule is None:
+            return None
+
+        device = "" if rule.device.fields else self._resolve_device(rule, topic, _no_fields)
+        reading = "" if rule.reading.fields else rule.reading.fill(topic, _no_fields)
+        is_typed = self.mapping.format in ("influx", "sparkplug")
+        # In these formats the time is outside the values, so a value may have the name of the time field.
+        ignore = _ignored_fields(rule.ignore, "" if is_typed else rule.time, rule.time_parts)
+
+        return TopicRoute(
+            rule,
+            device,
+            reading,
+            ignore,
+            self._keys[id(rule)],
+            self._fast_paths.get(id(rule)),
+            declares_strings=is_typed,
+            keeps_empty_texts=self.mapping.format != "text",
+        )
 
     def _resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str:
         name = rule.device.fill(topic, field)
@@ -325,10 +352,12 @@ class MessageDecoder:
         device = route.device or self._resolve_device(rule, topic, field)
         measured_us = _read_time_us(rule, topic, field, received_us) if rule.time else None
         at_us = received_us if measured_us is None else measured_us
+
         if self.mapping.stream != READINGS:
             undecoded = value.undecoded if type(value) is VendorRecord else ()
             if left_out.wanted is not None and not any(map(left_out.is_wanted, undecoded)):
-                return None
+                return None  # In a replay of left-out values, this row is stored already.
+
             row, size = build_row(find_column_fields(rule, value, nested, route.reading), rule, received_us)
             if size > ITEM_BYTES_MAX:
                 raise DecodeError(f"row of {size} bytes, more than {ITEM_BYTES_MAX}; map fewer fields")
@@ -337,6 +366,7 @@ class MessageDecoder:
                     left_out.add_undecoded(rule, path)
                 return None
             return DecodedItem(device, at_us, measured_us is None, {}, row, size)
+
         prefix = f"{rule.prefix.fill(topic, field)}." if rule.prefix else ""
         places = to_places(rule.items) if nested is not None and nested.outer else ()
         collector = ReadingCollector(route, left_out, prefix)
@@ -374,10 +404,13 @@ def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) 
                 part for record in records for part in split_record(record, rule.items, has_named_items=has_named_items)
             ]
         return route, records
+
     if rule.items:
         return route, split_items(value, rule.items)
-    if not (isinstance(value, list) and value and all(isinstance(element, dict) for element in value)):
+    is_list_of_objects = isinstance(value, list) and value and all(isinstance(element, dict) for element in value)
+    if not is_list_of_objects:
         return route, [value]
+
     if not rule.columns and is_senml(value):
         records = unpack_senml(topic, value, received_us)
         if not rule.device.fields and len({record["device"] for record in records}) > 1:

@@ -62,6 +62,7 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
                 readings = {}
                 texts = {}
                 size = 0
+
             if isinstance(value, str):
                 texts[name] = value
             else:

@@ -27,7 +27,7 @@ class DeviceNames:
     """
 
     def __init__(self, *, uses_digests: bool = False) -> None:
-        """With `uses_digests`, a name that is too long ends with a digest instead of being cut."""
+        """End a name that is too long with a digest if `uses_digests` is set, and otherwise cut it."""
         self._uses_digests = uses_digests
         self.collisions: dict[str, tuple[str, str]] = {}
         self.twins: dict[str, str] = {}
@@ -39,9 +39,11 @@ class DeviceNames:
         """Return the device for `name`. `source_name` identifies the sender. Raise RejectError if `name` is empty."""
         if self._source_names.get(name) == source_name:
             return name  # It is a valid name, and its sender is known.
+
         device = to_device_name(name)
         if self._uses_digests and _is_cut(name, device):
             device = f"{device[: -_DIGEST_CHARACTERS - 1]}-{_compute_digest(name)}"
+
         source_name = _shorten(source_name)
         previous_name = self._source_names.get(device)
         if previous_name is None:
@@ -56,11 +58,13 @@ class DeviceNames:
             self._devices_by_composed_name.clear()
         self._source_names[device] = source_name
         if device == name:
-            return
+            return  # Only a name that had to be changed can be a hazard or have a twin.
+
         if not _is_cut(name, device):
             self.hazard = describe_name_hazard(name) or self.hazard
         elif not self._uses_digests:
             self.hazard = f"{describe_name_hazard(name)}; {_DIGEST_ADVICE}"
+
         twin = self._devices_by_composed_name.setdefault(_shorten(unicodedata.normalize("NFC", name)), device)
         if twin != device:
             self.twins[device] = twin
@@ -78,7 +82,9 @@ def _compute_digest(name: str) -> str:
 def advise_on_collision(device: str) -> str:
     """Say how to give two names that have both become `device` a device each."""
     advice = "tell them apart with the mapping's `device`"
-    return f"{advice}, or {_DIGEST_ADVICE}" if len(device) == DEVICE_ID_CHARACTERS_MAX else advice
+    if len(device) == DEVICE_ID_CHARACTERS_MAX:
+        return f"{advice}, or {_DIGEST_ADVICE}"
+    return advice
 
 
 def describe_twins(device: str, twin: str) -> str:

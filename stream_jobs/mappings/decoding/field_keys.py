@@ -56,7 +56,10 @@ class PlacedKeys:
         self._ignored = _Paths(ignored)
         self._ignored_inside = _Paths(field for entry in ignored for field in _strip_places(entry, places))
 
-        self._names = {field: name for entry, name in rule.names.items() for field in _strip_places(entry, places)}
+        self._names: dict[str, str] = {}
+        for entry, name in rule.names.items():
+            for field in _strip_places(entry, places):
+                self._names[field] = name
         self._names |= rule.names
 
     def selects(self, path: str, field: str) -> bool:

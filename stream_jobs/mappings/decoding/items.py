@@ -31,6 +31,7 @@ class Item(NamedTuple):
             return own
         if path == KEY_FIELD:
             return self.key or None
+
         scopes = (self.value, *self.outer)
         while path.startswith("../"):
             path = path.removeprefix("../")
@@ -48,11 +49,14 @@ def split_items(payload: Any, path: str) -> list[Item]:
         inner = find_field(payload, path)
         if inner is None:
             return [Item(payload)]
-        return [Item(value, (payload,)) for value in (inner if isinstance(inner, list) else [inner])]
+        values = inner if isinstance(inner, list) else [inner]
+        return [Item(value, (payload,)) for value in values]
+
     items = [Item(payload)]
     while "*" in steps:
-        before = ".".join(steps[: steps.index("*")])
-        steps = steps[steps.index("*") + 1 :]
+        star = steps.index("*")
+        before = ".".join(steps[:star])
+        steps = steps[star + 1 :]
         items = [child for item in items for child in _list_children(item, before)]
     return [element for item in items for element in _list_elements(item, ".".join(steps))]
 
@@ -72,8 +76,9 @@ def _list_children(item: Item, path: str) -> list[Item]:
         return [
             Item(value, outer, f"{prefix}{key}") for key, value in parent.items() if isinstance(value, (dict, list))
         ]
-    elements = parent if isinstance(parent, list) else ()
-    return [Item(value, outer, item.key) for value in elements if isinstance(value, (dict, list))]
+    if isinstance(parent, list):
+        return [Item(value, outer, item.key) for value in parent if isinstance(value, (dict, list))]
+    return []
 
 
 def _list_elements(item: Item, path: str) -> list[Item]:
@@ -81,6 +86,8 @@ def _list_elements(item: Item, path: str) -> list[Item]:
     value = find_field(item.value, path)
     if value is None:
         return []
-    is_split = isinstance(value, list) and all(isinstance(element, (dict, list)) for element in value)
+
     outer = (item.value, *item.outer) if path else item.outer
-    return [Item(element, outer, item.key) for element in (value if is_split else [value])]
+    if isinstance(value, list) and all(isinstance(element, (dict, list)) for element in value):
+        return [Item(element, outer, item.key) for element in value]
+    return [Item(value, outer, item.key)]

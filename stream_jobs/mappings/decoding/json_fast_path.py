@@ -79,14 +79,16 @@ class FlatJsonReader:
             value: dict[str, Any] = _parse(payload)
         except DECODE_ERRORS:
             return None
+
         quotes, fields, size = self._get_layout(value, reading)
         if payload.count(b'"') != quotes:
-            return None
+            return None  # The layout is not supported, or a field may be there twice.
+
         readings = {}
         for name, field in fields:
             number = value[field]
             if not -_EXACT_FLOAT_LIMIT < number < _EXACT_FLOAT_LIMIT:
-                return None
+                return None  # The general path keeps the digits that a float would lose.
             readings[name] = float(number)
         return value, readings, size
 
@@ -101,8 +103,11 @@ class FlatJsonReader:
             objects = [*map(_parse, payloads)]
         except DECODE_ERRORS:
             return None
+
         names = {*readings} if self._value_field in objects[0] else {""}
-        return self._to_columns(objects, b"".join(payloads), names.pop()) if len(names) == 1 else None
+        if len(names) != 1:
+            return None  # The topics give the value different names.
+        return self._to_columns(objects, b"".join(payloads), names.pop())
 
     def read_array(self, payload: bytes, reading: str) -> ObjectColumns | None:
         """Read an array of objects that all have the same layout, or return None if the payload is anything else."""
@@ -122,36 +127,41 @@ class FlatJsonReader:
         # No object with these fields and types has fewer quotes than the layout, so the total is enough to check.
         if text.count(b'"') != layout.quotes * len(objects) or [*chain.from_iterable(objects)] != names * len(objects):
             return None
+
         values = [*chain.from_iterable(map(dict.values, objects))]
         fields = {name: values[index :: len(names)] for index, name in enumerate(names)}
-        if any(len(types := {*map(type, column)}) > 1 and types - {*_NUMBERS} for column in fields.values()):
-            return None
+        for column in fields.values():
+            types = {*map(type, column)}
+            if len(types) > 1 and not types.issubset(_NUMBERS):
+                return None  # The layout of the first object does not hold for all.
+
         readings = {name: fields[field] for name, field in layout.fields}
         if any(min(column) <= -_EXACT_FLOAT_LIMIT or max(column) >= _EXACT_FLOAT_LIMIT for column in readings.values()):
-            return None
+            return None  # The general path keeps the digits that a float would lose.
         return ObjectColumns(objects, fields, readings, layout.bytes)
 
     def _get_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
-        shape = self._shapes.get(key)
-        if shape is None and len(self._shapes) < SHAPES_MAX:
-            shape = self._shapes[key] = self._compute_layout(value, reading)
-        return shape or _UNSUPPORTED
+        layout = self._shapes.get(key)
+        if layout is None and len(self._shapes) < SHAPES_MAX:
+            layout = self._shapes[key] = self._compute_layout(value, reading)
+        return layout or _UNSUPPORTED
 
     def _compute_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         """Apply the rule to an object whose values are the fields' indexes, which reveals the field behind each
         reading.
         """
         names = list(value)
+        indexes = {name: None if value[name] is None else float(index) for index, name in enumerate(names)}
         try:
-            readings, size = self._read(
-                {name: None if value[name] is None else float(index) for index, name in enumerate(names)}, reading
-            )
+            readings, size = self._read(indexes, reading)
         except RejectError:
             return _UNSUPPORTED
+
         fields = tuple((name, names[int(number)]) for name, number in readings.items())
         if not fields or any(type(value[field]) not in _NUMBERS for _, field in fields):
             return _UNSUPPORTED
-        return _ObjectLayout(
-            2 * (len(value) + sum(type(field_value) is str for field_value in value.values())), fields, size
-        )
+
+        string_count = sum(type(field_value) is str for field_value in value.values())
+        quotes = 2 * (len(value) + string_count)
+        return _ObjectLayout(quotes, fields, size)

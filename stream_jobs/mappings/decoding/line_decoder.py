@@ -126,6 +126,7 @@ class LineDecoder:
         items, rejected, _ = self.decode_message(topic, payload, received_us, precision)
         if rejected:
             raise rejected[0].error
+
         left_out = tuple(reason for item in items for reason in item.left_out)
         if left_out:
             items = [
@@ -152,6 +153,7 @@ class LineDecoder:
         rejected = _RejectedLineGroups(precision, self._payload_bytes_max)
         incomplete = []
         series = None if self._is_import else self._series
+
         for number, line in lines:
             # Most lines end here. `decode_line()` would do the same, but its call takes a fifth of their time.
             if (
@@ -161,11 +163,13 @@ class LineDecoder:
             ):
                 items.append(item)
                 continue
+
             try:
                 line_items = self.decode_line(topic, line, precision, received_us)
             except DecodeError as error:
                 rejected.add(number, line, error)
                 continue
+
             items += line_items
             if line_items and line_items[0].left_out:
                 incomplete.append(IncompleteLine(line, line_items[0], describe_line(number, precision)))
@@ -200,6 +204,7 @@ class LineDecoder:
             item := self._series.read_point(topic, point, size, line, time_us, received_us)
         ):
             return [item]
+
         at_us = received_us if time_us is None else time_us
         items = self._apply_mapping(topic, point, received_us)
         return [msgspec.structs.replace(item, time_us=at_us, time_received=time_us is None) for item in items]
@@ -232,10 +237,12 @@ class LineDecoder:
     def _check_time_of_receipt(self, timestamp: int | None, precision: str, line: bytes) -> None:
         """Raise DecodeError if a line without a valid time must not get the time of receipt."""
         if self._is_import:
-            is_out_of_range = precision and timestamp is not None
-            raise DecodeError(f"time {timestamp} is outside the years 1 to 9999" if is_out_of_range else UNTIMED)
+            if precision and timestamp is not None:
+                raise DecodeError(f"time {timestamp} is outside the years 1 to 9999")
+            raise DecodeError(UNTIMED)
         if timestamp is None:
-            return
+            return  # The sender leaves the time to the server.
+
         problem = f"{quote_value(line.decode())} has a time outside the years 2000 to 2099"
         if self._sender_gets_errors:
             raise BadLineError(f"{problem}; check the precision")
@@ -259,8 +266,9 @@ def adapt_to_line_protocol(rule: MappingRule, naming: SeriesNaming, *, has_readi
 
     def unpack(_topic: str, points: list[dict[str, Any]] | None, _received_us: int) -> list[Any]:
         messages = [{**point, "series": naming.format_name(point["name"], point["tags"])} for point in points or ()]
-        for message in messages if rule.columns else ():
-            _add_column_values(message, rule.columns)
+        if rule.columns:
+            for message in messages:
+                _add_column_values(message, rule.columns)
         return messages
 
     return dataclasses.replace(

@@ -93,7 +93,7 @@ class SeriesCache:
         time_us = int(digits) * unit_ns // 1000
         if VALID_FROM_US <= time_us < VALID_UNTIL_US:
             return DecodedItem(device, time_us, False, {name: float(number)}, (), size)
-        return None
+        return None  # What becomes of an invalid time depends on the source.
 
     def read_point(
         self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
@@ -107,6 +107,7 @@ class SeriesCache:
             # In a line with one field that is not a string, the value follows the last `=`.
             if layout is not None and line is not None and [*map(type, fields.values())] in ([float], [int]):
                 self._known_lines[topic, line.rpartition(b"=")[0]] = (layout.device, layout.fields[0][0], layout.bytes)
+
         if layout is None:
             return None
         at_us = received_us if time_us is None else time_us
@@ -122,9 +123,10 @@ class SeriesCache:
             value = fields[field]
             if type(value) is not str:
                 if not -_EXACT_FLOAT_LIMIT < value < _EXACT_FLOAT_LIMIT:
-                    return None
+                    return None  # The general path keeps the digits that a float would lose.
                 numbers[name] = float(value)
                 continue
+
             if self._converts_strings or len(value) > _STRING_CHARACTERS_MAX:
                 return None
             number, text = convert_declared_string(value)
@@ -135,7 +137,7 @@ class SeriesCache:
                 size += READING_BYTES + len(name.encode()) + len(text.encode())
 
         if size > ITEM_BYTES_MAX or not 0 < len(numbers) + len(texts) <= ITEM_READINGS_MAX:
-            return None
+            return None  # The general path splits a large item, and drops an empty one.
         return DecodedItem(layout.device, time_us, time_received, numbers, (), size, texts)
 
     def _reserve(self, size: int) -> bool:

@@ -30,8 +30,9 @@ PARTIAL_REASON_PREFIX = "part of a message of "
 
 
 def describe_left_out(reasons: Sequence[str]) -> str:
-    others = f"; and {count_of(len(reasons) - 1, 'more value')}" if len(reasons) > 1 else ""
-    return f"{reasons[0]}{others}"
+    if len(reasons) == 1:
+        return reasons[0]
+    return f"{reasons[0]}; and {count_of(len(reasons) - 1, 'more value')}"
 
 
 def _encode_header(paths: Sequence[str], message: bytes) -> bytes:

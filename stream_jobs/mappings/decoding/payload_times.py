@@ -91,6 +91,7 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
     """
     if type(value) is int and VALID_FROM_US <= value * 1000 < VALID_UNTIL_US:
         return value * 1000  # most devices count milliseconds
+
     parsed_us = None
     if isinstance(value, str):
         # Treat digits as a number. Eight of them would otherwise be parsed as a date without separators.
@@ -98,8 +99,11 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
         parsed_us = _parse_number(float(value)) if is_digits else _parse_text(value, timezone, received_us)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         parsed_us = _parse_number(value)
+
     earliest_us = TIME_US_MIN if keeps_old_times else VALID_FROM_US
-    return parsed_us if parsed_us is not None and earliest_us <= parsed_us < VALID_UNTIL_US else None
+    if parsed_us is not None and earliest_us <= parsed_us < VALID_UNTIL_US:
+        return parsed_us
+    return None
 
 
 def check_time_format(time_format: str) -> str:
@@ -143,9 +147,11 @@ def parse_times_us(values: Sequence[Any], timezone: str, received_us: Sequence[i
                 return [int(value // 1000) for value in values], []
             factor = _UNIT_US[unit]
             times_us = [value * factor for value in values]
-            return [*map(round, times_us)] if float in types else times_us, []
+            if float in types:
+                times_us = [*map(round, times_us)]
+            return times_us, []
+
     parsed = [parse_time_us(value, timezone, at_us) for value, at_us in zip(values, received_us, strict=True)]
-    return (
-        [time_us or at_us for time_us, at_us in zip(parsed, received_us, strict=True)],
-        [index for index, time_us in enumerate(parsed) if time_us is None],
-    )
+    times_us = [time_us or at_us for time_us, at_us in zip(parsed, received_us, strict=True)]
+    invalid_indexes = [index for index, time_us in enumerate(parsed) if time_us is None]
+    return times_us, invalid_indexes

@@ -80,6 +80,7 @@ def parse_payload(payload: bytes) -> Any:
     text = decode_text(payload)
     if not text:
         return None
+
     try:
         value, end = _json.raw_decode(text)
         if end == len(text):
@@ -91,7 +92,7 @@ def parse_payload(payload: bytes) -> Any:
         if _BINARY.search(text):
             raise BinaryPayloadError("payload has control characters, so it is binary") from None
         if text[0] not in '{["':
-            return text
+            return text  # It was not meant to be JSON.
         where = f" ({error.msg} at character {error.pos})" if isinstance(error, json.JSONDecodeError) else ""
         raise DecodeError(f"payload is neither JSON{where} nor a plain value") from None
 

@@ -162,12 +162,14 @@ class ReadingCollector:
         if self._keys is None or not self._keys.fields:
             self._collect(item, "")
             return
+
         selected = {}
         for spellings in self._keys.fields:
             for path in spellings:
                 if (value := find_field(item, path)) is not None:
                     selected[path] = value
                     break
+
         for path, value in selected.items():
             self._collect(value, path)
 
@@ -179,6 +181,7 @@ class ReadingCollector:
             self._start(name, (item["name"], path), is_enveloped=True)
             self._collect(values, name)
             return
+
         place = places[0] if places else ""
         self._start(name, (path, f"{place}.{path}") if place else (path,), is_enveloped=True)
         self._collect(values, name)
@@ -192,13 +195,9 @@ class ReadingCollector:
         rule = self._rule
         for key, value in item.items():
             path = _join(place, key)
-            is_settled = not {key, path}.isdisjoint((*rule.ignore, *rule.fields))
-            if (
-                value is not None
-                and key.lower().endswith("value")
-                and not is_settled
-                and self._left_out.is_wanted(path)
-            ):
+            is_listed = not {key, path}.isdisjoint((*rule.ignore, *rule.fields))
+            may_be_value = value is not None and key.lower().endswith("value")
+            if may_be_value and not is_listed and self._left_out.is_wanted(path):
                 self._left_out.add(
                     path,
                     f"the item has no field {quote_value(rule.value)}, but {quote_value(key)}; name that with `value`, "
@@ -216,6 +215,7 @@ class ReadingCollector:
             if not name and not isinstance(values, (dict, list)):
                 name = path
             places = (path,)
+
         if not name or name == "time":
             self._ignore = _choose_ignored(self._ignore, self._rule, record)
         self._start(name, places, is_enveloped=True)
@@ -267,7 +267,7 @@ class ReadingCollector:
             if new_name is None and (new_field := self._keys.find_name(field)):
                 new_name = _join(self._root, new_field)
         if self._left_out.wanted is not None and not self._left_out.is_wanted(self._locate(path)):
-            return
+            return  # In a replay of left-out values, this one is stored already.
 
         name = full_name = self._prefix + (new_name or path)
         try:
@@ -347,6 +347,7 @@ class ReadingCollector:
             raise DecodeError(f"two fields become the reading {quote_value(name)}; rename one with `names`")
         if len(self.numbers) > READINGS_MAX:  # The caller checks the exact count. This stops early.
             raise DecodeError(describe_too_many_readings())
+
         size = READING_BYTES + len(name.encode())
         self.bytes += size
         if number is not None:

@@ -71,7 +71,10 @@ def _find_number(numbers: Map[str, float], name: str, fields: Sequence[str], def
     for key, number in numbers.items():
         if _matches(key, name):
             return number
-    return next((numbers[field] for field in fields if field in numbers), default)
+    for field in fields:
+        if field in numbers:
+            return numbers[field]
+    return default
 
 
 def _matches(key: str, name: str) -> bool:

@@ -21,7 +21,7 @@ READINGS_MAX = 65_536
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class SeriesNaming:
-    """Which tags are part of a series' name, and in which form."""
+    """The tags that are part of a series' name, and their form."""
 
     kept_tags: frozenset[str] | None = None
     """The mapping's `tags`, or None for all tags."""

@@ -57,8 +57,9 @@ PROVENANCE = (
     "trace",
     "unset_clock",
 )
-"""The columns that every table has automatically. They repeat `arrow_columns.py`, so that validation need not import
-it.
+"""The columns that every table has automatically.
+
+They repeat `stream_jobs/jobs/arrow_columns.py`, so that validation need not import it.
 """
 COLUMN_TYPES = ("string", "float64", "int64", "bool", "timestamp")
 
@@ -81,6 +82,7 @@ def parse_document(document: TomlFile, *, allow_empty: bool = False) -> tuple[Ma
     """Return the mappings of a settings file. It must have one, unless `allow_empty` is set."""
     file = document.path
     tables = document.tables.get("mappings", [])
+
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
         location = document.location("mappings")
         raise SettingsError(f"{location}: mappings is not a list of tables; write one [[mappings]] table for each")
@@ -91,6 +93,7 @@ def parse_document(document: TomlFile, *, allow_empty: bool = False) -> tuple[Ma
         raise SettingsError(f"{file} has no [[mappings]] table{hint}")
     if len(tables) > MAPPINGS_MAX:
         raise SettingsError(f"{file} has {len(tables)} mappings; at most {MAPPINGS_MAX} run in one process")
+
     mappings: dict[str, Mapping] = {}
     for number, values in enumerate(tables):
         with skip_on_error():
@@ -110,11 +113,13 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         table.fail('this mapping has no name; write name = "..."')
     if _NAME.match(name) is None:
         table.fail(f"name is {quote_value(name)}; use 1 to 48 letters, digits, '_', '-'", "name")
+
     payload_format = _parse_format(table)
     preset_name = "sparkplug" if payload_format == "sparkplug" else table.text("preset")
     preset = PRESETS.get(preset_name)
     if "preset" in table and preset is None:
         table.fail(format_unknown("preset", preset_name, list(PRESETS)), "preset")
+
     kafka = parse_kafka_topic(table)
     topic = table.text("topic")
     topic_in_key = bool(kafka and (topic or preset))
@@ -124,11 +129,13 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     apply_check(table, "topic", _check_topic_filter, topic)
     if preset is None and "device" not in table:
         table.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
+
     stream = apply_check(table, "stream", check_user_stream, table.values.get("stream", READINGS))
     columns = _parse_columns(table, stream)
     ignored = tuple(table.values.get("ignore_topics", ()))
     for text in ignored:
         apply_check(table, "ignore_topics", compile_pattern, text)
+
     device = table.text("device")
     if preset is None:
         rules: tuple[MappingRule, ...] = (
@@ -237,6 +244,7 @@ def _parse_column(table: TomlTable, name: str, declared: Any) -> ColumnRule:
         table.fail(
             f"column name {quote_value(name)}: use 1 to {COLUMN_NAME_CHARACTERS_MAX} characters", "columns", name
         )
+
     if isinstance(declared, str):
         declared = {"type": declared}
     if not isinstance(declared, dict) or set(declared) - {"type", "field"} or "type" not in declared:
@@ -245,6 +253,7 @@ def _parse_column(table: TomlTable, name: str, declared: Any) -> ColumnRule:
         table.fail(f'column {name}: type is {quote_value(declared["type"])}; write type = "int64"', "columns", name)
     if declared["type"] not in COLUMN_TYPES:
         table.fail(format_unknown("type", declared["type"], list(COLUMN_TYPES)), "columns", name)
+
     path = declared.get("field", name)
     if not isinstance(path, str) or not path:
         table.fail(f'column {name}: field is {quote_value(path)}; write field = "a.b"', "columns", name)
@@ -254,6 +263,7 @@ def _parse_column(table: TomlTable, name: str, declared: Any) -> ColumnRule:
 def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnRule, ...]) -> MappingRule:
     """Return `rule` with the settings from the user's table applied. Lists and tables extend those of a preset."""
     changes: dict[str, Any] = {"columns": columns}
+
     if "time" in table and (rule.time or "preset" not in table):
         changes["time"] = table.text("time")
         if "{field:" in table.text("time"):
@@ -262,21 +272,25 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
         changes["time_format"] = apply_check(table, "time_format", check_time_format, table.text("time_format"))
     if "prefix" in table:
         changes["prefix"] = apply_check(table, "prefix", NameTemplate, table.text("prefix"))
-    changes["units"] = tuple(table.values.get("units", ()))
     if "timezone" in table:
         changes["timezone"] = apply_check(table, "timezone", resolve_timezone, table.text("timezone"))
+
     if "reading" in table:
         changes["reading"] = apply_check(table, "reading", NameTemplate, table.text("reading"))
         changes["value"] = "value"
     changes |= {key: table.text(key) for key in ("value", "items") if key in table}
+
     changes["fields"] = (*rule.fields, *table.values.get("fields", ()))
     changes["ignore"] = (*rule.ignore, *table.values.get("ignore", ()))
     changes["preset_ignore_count"] = len(rule.ignore)
+
     names = table.values.get("names", {})
     for field, name in names.items():
         if not isinstance(name, str) or not name:
             table.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
+
+    changes["units"] = tuple(table.values.get("units", ()))
     changes["values"] = {**rule.values, **_parse_numbers(table, "values")}
     changes["scales"] = _parse_scales(table)
     return dataclasses.replace(rule, **changes)
@@ -299,4 +313,8 @@ def _parse_scales(table: TomlTable) -> ReadingScales | None:
     for name, scale in scales.items():
         if scale == 0:
             table.fail(f"scale: {name} is 0, which would erase its values; `ignore` drops a field", "scale", name)
-    return ReadingScales(scales, offsets, table.values.get("names", {}).values()) if scales or offsets else None
+
+    if not scales and not offsets:
+        return None
+    new_names = table.values.get("names", {}).values()
+    return ReadingScales(scales, offsets, new_names)

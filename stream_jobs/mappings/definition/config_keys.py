@@ -80,9 +80,8 @@ def check_keys(table: TomlTable) -> None:
         if key not in KEYS:
             table.fail(format_unknown("key", key, list(KEYS)), key)
         kind, expected = _KINDS[KEYS[key][0]]
-        if not isinstance(value, kind) or (
-            isinstance(value, list) and not all(isinstance(item, str) for item in value)
-        ):
+        has_other_items = isinstance(value, list) and not all(isinstance(item, str) for item in value)
+        if not isinstance(value, kind) or has_other_items:
             table.fail(f"{key} is {quote_value(value)}; write {expected}", key)
         if isinstance(value, (list, dict)) and len(value) > ENTRIES_MAX:
             table.fail(f"{key} has {len(value)} entries; at most {ENTRIES_MAX} are allowed", key)

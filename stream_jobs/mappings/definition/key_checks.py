@@ -38,23 +38,28 @@ def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[Mappin
     """
     reasons: dict[str, str] = {}
     has_columns = bool(values.get("columns"))
+
     if preset and not any(rule.time for rule in rules):
         reasons |= dict.fromkeys(("time", "time_format"), f"the messages of preset {preset} have no time")
     elif not preset and not values.get("time"):
         reasons["time_format"] = "the mapping has no `time`"
+
     if preset in _FLAT_PRESETS:
         reasons["items"] = f"preset {preset} finds the messages in a payload by itself"
     if values.get("format") in ("influx", "sparkplug"):
         reasons |= dict.fromkeys(_FORMAT_KEYS, f"format {values['format']} defines where times and values are")
     if "time_format" in reasons and not has_columns:
         reasons["timezone"] = reasons["time_format"]
+
     if preset != "telegraf" and values.get("format") != "influx":
         reasons |= dict.fromkeys(("tags", "tag_keys"), 'it is for format = "influx" and preset = "telegraf"')
+
     if has_columns:
         for_columns = f"it is for readings, and stream {values['stream']} has columns"
         reasons |= dict.fromkeys(_READING_KEYS, for_columns)
         if values.get("format") != "influx" and not any(rule.unpack for rule in rules):
             reasons["ignore"] = for_columns
+
     return {key: reason for key, reason in reasons.items() if key in values}
 
 
@@ -67,12 +72,16 @@ def find_useless_entries(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
                 yield key, f"{quote_value(entry)} in `{key}` has no effect, because `ignore` drops that field"
 
 
+def _has_envelope(rules: Sequence[MappingRule]) -> bool:
+    """Return True if the values are in a field of the message, or are named by its topic."""
+    return any(rule.value or rule.selects_plain_values for rule in rules)
+
+
 def describe_changed_keys(values: Map[str, Any], preset: str, rules: Sequence[MappingRule]) -> str:
     """Name the keys that may drop, rename or scale values on which earlier releases ignored them, or return ""."""
-    has_envelope = any(rule.value or rule.selects_plain_values for rule in rules)
     keys = []
     # With these formats, earlier releases refused `fields`.
-    if values.get("fields") and has_envelope and values.get("format") not in ("influx", "sparkplug"):
+    if values.get("fields") and _has_envelope(rules) and values.get("format") not in ("influx", "sparkplug"):
         keys.append("fields")
     if values.get("items") and any(rule.unpack for rule in rules):
         keys.append("items")
@@ -80,10 +89,12 @@ def describe_changed_keys(values: Map[str, Any], preset: str, rules: Sequence[Ma
         entries = values.get(key, ())
         if any(_may_be_new_spelling(key, entry, values, preset, rules) for entry in entries):
             keys.append(key)
+
     if not keys:
         return ""
+    key_names = ", ".join(f"`{key}`" for key in keys)
     return (
-        f"{', '.join(f'`{key}`' for key in keys)} may drop or change values that earlier releases stored as they came; "
+        f"{key_names} may drop or change values that earlier releases stored as they came; "
         "`edgewater mapping check` shows the rows of a message"
     )
 
@@ -91,15 +102,28 @@ def describe_changed_keys(values: Map[str, Any], preset: str, rules: Sequence[Ma
 def _may_be_new_spelling(
     key: str, entry: str, values: Map[str, Any], preset: str, rules: Sequence[MappingRule]
 ) -> bool:
-    is_scale = key in ("scale", "offset")
-    if is_scale and "*" in entry:
-        return False
-    if is_scale and (entry in values.get("names", ()) or "prefix" in values):
-        return True
-    if any(rule.items and entry.startswith(f"{rule.items.partition('.')[0]}.") for rule in rules):
-        return True
+    """Return True if `entry` may name a field in a way that earlier releases did not match.
+
+    They compared an entry with the reading's whole name. `decoding/field_keys.py` describes the other spellings.
+    """
+    if key in ("scale", "offset"):
+        if "*" in entry:
+            return False  # A pattern is still compared only with the whole name.
+        is_renamed = entry in values.get("names", ()) or "prefix" in values
+        if is_renamed:
+            return True  # The entry now also matches the field's name from before the renaming.
+
+    for rule in rules:
+        outermost_field, _, _ = rule.items.partition(".")
+        if rule.items and entry.startswith(f"{outermost_field}."):
+            return True  # The path to the items is not part of a reading's name.
+
     if preset in _VALUE_PLACES and "reading" not in values:
+        # The field alone is the whole name, so only a path through the envelope is new.
         return entry.startswith(_VALUE_PLACES[preset])
     if entry.startswith("tags."):
+        # This spelling of a tag is new only for Telegraf's preset.
         return preset == "telegraf"
-    return any(rule.value or rule.selects_plain_values for rule in rules)
+
+    # Inside an envelope, a field is only the end of its reading's name, and now matches alone.
+    return _has_envelope(rules)

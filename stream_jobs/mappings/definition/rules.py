@@ -142,7 +142,10 @@ class Mapping:
         if not topic_matches(self.topic, topic) or self.ignores(topic):
             return None
         # Only the subscription keeps `$` topics from wildcards.
-        return next((rule for rule in self.rules if compile_pattern(rule.topic).fullmatch(topic)), None)
+        for rule in self.rules:
+            if compile_pattern(rule.topic).fullmatch(topic):
+                return rule
+        return None
 
     def ignores(self, topic: str) -> bool:
         """Return True if the topic matches one of `ignore_topics`."""

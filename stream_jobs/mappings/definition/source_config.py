@@ -39,6 +39,7 @@ def parse_kafka_topic(table: TomlTable) -> str:
             if key in table:
                 table.fail(f'{key} is for a mapping of a Kafka topic; write kafka = "..." too', key)
         return ""
+
     if "mqtt" in table:
         table.fail("a mapping reads from mqtt or from kafka; write two mappings to read both", "kafka")
     if _KAFKA_TOPIC.match(kafka) is None:
@@ -55,6 +56,7 @@ def parse_http_token(table: TomlTable) -> str:
     reference = table.values["http_token"]
     if not isinstance(reference, str) or not reference.startswith(SECRET_PREFIXES):
         table.fail('this file gets copied and displayed, so write http_token = "file:PATH" or "env:NAME"', "http_token")
+
     for key in ("mqtt", "kafka"):
         if key in table:
             table.fail(f"a mapping reads from {key} or takes HTTP requests; write two mappings for both", key)
@@ -82,6 +84,7 @@ def parse_source(table: TomlTable) -> KafkaConnection | None:
         return None
     if "sasl_username" in values and "sasl_password_file" not in values:
         table.fail("sasl_username needs sasl_password_file, the file with the password", "sasl_username")
+
     fields = get_declared_fields(KafkaConnection)
     for key, value in values.items():
         apply_check(table, key, functools.partial(check_value, field=fields[key][1], where=key), value)

@@ -4,7 +4,7 @@ A pattern is an MQTT filter in which `#` may also come before other levels, wher
 example, `#/set` matches every topic that ends in `set`.
 
 A template is text with placeholders: `{1}` (level 1, counted from 0), `{-1}` (the last level), `{1:}` or `{1:-1}`
-(several levels, joined by "-"), `{field:a.b}` (a field of the payload), and `{key}` (see `items.py`).
+(several levels, joined by "-"), `{field:a.b}` (a field of the payload), and `{key}` (see `decoding/items.py`).
 
 Limits: MQTT allows 65,535 bytes in a topic, and a template has at most TEMPLATE_CHARACTERS_MAX characters.
 """
@@ -41,6 +41,7 @@ def compile_pattern(text: str) -> re.Pattern[str]:
         raise RejectError(f"topic {quote_value(text)}: + and # stand for whole levels, as in zigbee2mqtt/+ or tele/#")
     if levels.count("#") > 1:
         raise RejectError(f"topic {quote_value(text)}: only one # is allowed")
+
     regex = ""
     for position, level in enumerate(levels):
         is_last = position == len(levels) - 1
@@ -51,7 +52,9 @@ def compile_pattern(text: str) -> re.Pattern[str]:
             else:
                 regex += ".*" if is_last else "(?:.*/)?"
         else:
-            regex += ("[^/]*" if level == "+" else re.escape(level)) + ("" if is_last else "/")
+            regex += "[^/]*" if level == "+" else re.escape(level)
+            if not is_last:
+                regex += "/"
     return re.compile(regex, re.DOTALL)
 
 
@@ -72,6 +75,7 @@ class NameTemplate:
         self.text = text
         self.fields: tuple[str, ...] = ()
         self._parts: list[str | slice | int | tuple[str]] = []
+
         position = 0
         for match in _PART.finditer(text):
             self._add_literal(text[position : match.start()])
@@ -92,12 +96,14 @@ class NameTemplate:
             self.fields += (path,)
             self._parts.append((path,))
             return
+
         match = _LEVELS.match(inside)
         if match is None or not inside or (match.group(1) is None and match.group(2) is None):
             raise RejectError(
                 f"template {quote_value(self.text)}: {{{inside}}} is not {{1}} (a level of the topic, from 0), "
                 "{1:} (several levels) or {field:a.b}"
             )
+
         first, colon, last = match.groups()
         if colon is None:
             self._parts.append(int(first))
@@ -108,6 +114,7 @@ class NameTemplate:
         """Return the name. Raise RejectError if the topic lacks a level or the payload lacks a field that it needs."""
         if self._only_field:
             return self._format_field(self._only_field, field)
+
         name = ""
         levels = topic.split("/")
         for part in self._parts:

@@ -34,20 +34,32 @@ def parse_delimited_text(payload: bytes) -> Any:
     text = parse_payload(payload)
     if not isinstance(text, str) or _NUMBER_WITH_COMMA.fullmatch(text):
         return text
+
     before, *pairs = _KEYS["=" if "=" in text else ":"].split(text)
     if pairs and not before:
         return _name_values(pairs[::2], [value.strip(_PADDING) for value in pairs[1::2]])
+
     lines = [_split_line(line.strip()) for line in text.splitlines() if line.strip()]
     if all(len(cells) == 1 for cells in lines):
-        return text
-    first = lines[0]
-    if len(lines) > 1 and not any(map(is_decimal, first)) and {*map(len, lines)} == {len(first)}:
-        objects = [_name_values(first, cells) for cells in lines[1:]]
-    elif len(lines) == 1 and "|" in text and len(first) % 2 == 0 and all(map(str.isidentifier, first[::2])):
-        objects = [_name_values(first[::2], first[1::2])]  # FIWARE's Ultralight.
-    else:
-        objects = [{str(position): cell for position, cell in enumerate(cells)} for cells in lines]
+        return text  # No line has a separator, so this is one value.
+
+    objects = _name_cells(lines, has_bars="|" in text)
     return objects if len(objects) > 1 else objects[0]
+
+
+def _name_cells(lines: list[list[str]], *, has_bars: bool) -> list[dict[str, str]]:
+    """Return an object for each line of values, with names from a header, from the line itself, or by position."""
+    first, *others = lines
+    has_header = others and not any(map(is_decimal, first)) and all(len(cells) == len(first) for cells in others)
+    if has_header:
+        return [_name_values(first, cells) for cells in others]
+
+    if has_bars and not others:  # FIWARE's Ultralight alternates names and values, as in `t|21.5|h|40`.
+        names, values = first[::2], first[1::2]
+        if len(names) == len(values) and all(map(str.isidentifier, names)):
+            return [_name_values(names, values)]
+
+    return [{str(position): cell for position, cell in enumerate(cells)} for cells in lines]
 
 
 def _split_line(line: str) -> list[str]:

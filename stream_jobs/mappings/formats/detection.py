@@ -42,14 +42,20 @@ def detect_format(topic: str, payloads: Sequence[bytes]) -> DetectedFormat:
         sparkplug = _parse_all("sparkplug", payloads, lambda payload: _parse_sparkplug(topic, payload))
         if len(sparkplug.problems) < len(payloads):
             return sparkplug
+
     if as_json.values:
         return _refine_text_format(as_json, payloads)
     if not as_json.problems:
-        return as_json
-    candidates = [_parse_all(name, payloads) for name in ("msgpack", "cbor")]
-    matching = [result for result in candidates if not result.problems and all(map(_is_document, result.values))]
-    matching = [result for result in matching if result.values]
-    return matching[0] if len(matching) == 1 else as_json._replace(format=None)
+        return as_json  # All payloads are empty.
+
+    binary_formats = []
+    for name in ("msgpack", "cbor"):
+        result = _parse_all(name, payloads)
+        if result.values and not result.problems and all(map(_is_document, result.values)):
+            binary_formats.append(result)
+    if len(binary_formats) == 1:
+        return binary_formats[0]
+    return as_json._replace(format=None)
 
 
 def describe_binary(topic: str, payload: bytes) -> str:
@@ -90,17 +96,25 @@ def _refine_text_format(as_json: DetectedFormat, payloads: Sequence[bytes]) -> D
         has_names = all("=" not in point["name"] or point["tags"] for points in influx.values for point in points)
         if has_names and len(influx.values) > len(influx.problems):
             return influx
+
         text = _parse_all("text", payloads)
-        if text.problems == as_json.problems and 2 * sum(map(_has_numbers, text.values)) > len(text.values):
+        is_mostly_numeric = 2 * sum(map(_has_numbers, text.values)) > len(text.values)
+        if text.problems == as_json.problems and is_mostly_numeric:
             return text
+
     expanded = _parse_all("json-in-string", payloads)
-    return expanded if expanded.problems == as_json.problems and expanded.values != as_json.values else as_json
+    if expanded.problems == as_json.problems and expanded.values != as_json.values:
+        return expanded
+    return as_json
 
 
 def _has_numbers(value: Any) -> bool:
     """Return True if splitting a text has revealed numbers."""
     objects = value if isinstance(value, list) else [value]
-    cells = [cell for each in objects if isinstance(each, dict) for cell in each.values()]
+    cells: list[str] = []
+    for fields in objects:
+        if isinstance(fields, dict):
+            cells += fields.values()
     return any(is_decimal(split_unit(cell)[0]) or is_decimal(cell) for cell in cells)
 
 

@@ -66,6 +66,7 @@ def parse_cbor(payload: bytes) -> Any:
 
     if not payload:
         return None
+
     file = io.BytesIO(payload)
     try:
         value = cbor2.CBORDecoder(
@@ -73,13 +74,16 @@ def parse_cbor(payload: bytes) -> Any:
         ).decode()
     except cbor2.CBORError as error:
         raise DecodeError(f"payload is not CBOR ({str(error)[:200]})") from None
+
     if file.tell() != len(payload):
         raise DecodeError(f"payload is not CBOR (extra data at byte {file.tell()})")
     return _to_json_value(_name_senml_labels(value), 0)
 
 
 def _decode_bignum(value: Any) -> int | None:
-    return int.from_bytes(value) if isinstance(value, bytes) and len(value) <= _BIGNUM_BYTES_MAX else None
+    if isinstance(value, bytes) and len(value) <= _BIGNUM_BYTES_MAX:
+        return int.from_bytes(value)
+    return None
 
 
 def _decode_decimal_fraction(value: Any, _immutable: bool) -> float | bytes:
@@ -122,6 +126,7 @@ def _to_json_value(value: Any, depth: int) -> Any:
         return value
     if isinstance(value, float):
         return to_json_float(value)
+
     if isinstance(value, list):
         _check_depth(depth)
         return [_to_json_value(item, depth + 1) for item in value]
@@ -135,7 +140,10 @@ def _to_json_value(value: Any, depth: int) -> Any:
                 raise DecodeError(f"field {quote_value(str(key))} is there twice")
             fields[str(key)] = _to_json_value(item, depth + 1)
         return fields
-    return value.isoformat() if isinstance(value, dt.datetime) else _UNSUPPORTED
+
+    if isinstance(value, dt.datetime):
+        return value.isoformat()
+    return _UNSUPPORTED
 
 
 def _check_depth(depth: int) -> None:

@@ -54,12 +54,13 @@ class BadLineError(DecodeError):
 def split_lines(payload: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield each line with its number, counted from 1. Comments and empty lines are skipped."""
     payload = payload.removeprefix(_BYTE_ORDER_MARK).rstrip(b" \t\r\n\0")
-    if b'"' not in payload:
+    if b'"' not in payload:  # Without a string, every line break ends a line.
         for number, padded_line in enumerate(io.BytesIO(payload), 1):
             line = padded_line.strip()
             if line and not line.startswith(b"#"):
                 yield number, line
         return
+
     number = 1
     position = 0
     for match in _LINE.finditer(payload):
@@ -76,6 +77,7 @@ def parse_point(line: bytes) -> dict[str, Any]:
     text = decode_text(line)  # The library takes bytes too, but crashes on a string that is not UTF-8.
     if "\0" in text:  # The library would ignore the rest of the line.
         raise BadLineError(f"{quote_value(text)} is not line protocol: it has a zero byte")
+
     try:
         point = line_protocol_parser.parse_line(text)
     except line_protocol_parser.LineFormatError as error:
@@ -84,6 +86,7 @@ def parse_point(line: bytes) -> dict[str, Any]:
         raise BadLineError(f"{quote_value(text)} is not line protocol")
     if _has_repeated_field(line, point):
         raise BadLineError(f"{quote_value(text)} has a field twice")
+
     return {
         "name": point["measurement"],
         "tags": dict(sorted(point["tags"].items())),
@@ -94,7 +97,7 @@ def parse_point(line: bytes) -> dict[str, Any]:
 
 def _has_repeated_field(line: bytes, point: dict[str, Any]) -> bool:
     if line.count(b"=") == len(point["tags"]) + len(point["fields"]):
-        return False
+        return False  # Every `=` belongs to a tag or a field that was parsed.
     match = _LINE.match(line)
     return match is None or len(point["fields"]) != len(_FIELDS.findall(match["fields"] or b""))
 
@@ -106,8 +109,12 @@ def parse_line_protocol(payload: bytes) -> list[dict[str, Any]] | None:
 
 def describe_line(number: int, precision: str, more_lines: int = 0) -> str:
     """Return the start of the reason why a line is rejected. A dead letter keeps its precision there."""
-    lines = f"line {number} and {more_lines} more" if more_lines else f"line {number}"
-    return f"{lines}, precision {precision}: " if precision else f"{lines}: "
+    description = f"line {number}"
+    if more_lines:
+        description += f" and {more_lines} more"
+    if precision:
+        description += f", precision {precision}"
+    return f"{description}: "
 
 
 def find_line_precision(reason: str) -> str:

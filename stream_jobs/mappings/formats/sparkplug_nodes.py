@@ -116,12 +116,15 @@ class SparkplugNodes:
         key, self._needs_birth = self._needs_birth, None
         if key is None or (node := self._nodes.get(key)) is None or now_s < node.request_at_s:
             return None
+
         first_s, longest_s = REBIRTH_INTERVAL_S
         if now_s > node.request_at_s + node.request_interval_s:
             node.request_interval_s = first_s  # The last request has helped for a while.
         node.request_at_s = now_s + node.request_interval_s
         node.request_interval_s = min(2 * node.request_interval_s, longest_s)
-        return f"{key[0]}/{key[1]}/NCMD/{key[2]}"
+
+        namespace, group, name = key
+        return f"{namespace}/{group}/NCMD/{name}"
 
     def read(self, topic: str, payload: bytes) -> list[tuple[str, dict[str, Any]]]:
         """Return the message as (topic, object). A node's death also gives a death for each of its devices.
@@ -131,19 +134,23 @@ class SparkplugNodes:
         self._needs_birth = None
         levels = topic.split("/")
         kind = levels[2] if len(levels) > 2 else ""
-        if kind in ("NCMD", "DCMD") or ("STATE" in levels[:2] and kind not in _LEVELS) or not payload:
+        is_host_state = "STATE" in levels[:2] and kind not in _LEVELS
+        if kind in ("NCMD", "DCMD") or is_host_state or not payload:
             return []
         if len(levels) != _LEVELS.get(kind) or not all(levels) or not _is_topic_name(topic):
             raise DecodeError("the topic is not Sparkplug's spBv1.0/GROUP/TYPE/NODE[/DEVICE]")
+
         key = (*levels[:2], levels[3])
         device = "".join(levels[4:])
         node = self._get_node(key)
         if kind == "NDEATH":
             return self._read_node_death(key, node, self._parse(payload))
+
         previous_birth = node.births.get(device)
         if not kind.endswith("DATA"):
             # This comes before parsing, so that the old aliases do not outlive a birth that is unreadable.
             self._drop_births(node, [device] if device else [*node.births])
+
         is_repeated = hash(payload) == node.last_digest
         node.last_digest = hash(payload)
         message = self._parse_in_sequence(node, payload, is_first=kind == "NBIRTH", is_repeated=is_repeated)
@@ -154,6 +161,7 @@ class SparkplugNodes:
                 # A newer birth has overtaken this one.
                 node.births[device].names.clear()
                 node.births[device].position = previous_birth.position
+
         try:
             metrics = _read_message(message, node.get_birth(device, position))
         except MissingBirthError as error:
@@ -165,6 +173,7 @@ class SparkplugNodes:
             raise MissingBirthError(
                 f"{error}: {reason}; with rebirth = true, an MQTT mapping asks the node for its births"
             ) from None
+
         if not kind.endswith("DATA"):
             metrics.append(_make_metric(ONLINE_METRIC, kind != "DDEATH", _get_time(message)))
         return [(topic, {"metrics": metrics}), *self._read_early_messages(node)]
@@ -206,6 +215,7 @@ class SparkplugNodes:
                 self._remove_early_message(node, position)
         if is_first:
             node.sequence = NodeSequence()
+
         try:
             message = self._parse(payload)
         except DecodeError:
@@ -214,11 +224,13 @@ class SparkplugNodes:
             if node.sequence.missing:
                 node.forget_aliases("a birth may have been missed, as a message was unreadable")
             raise
+
         if is_repeated and not is_first:
-            return message
+            return message  # A redelivery keeps the position of the original.
         if not message.HasField("seq"):
             node.last_position = node.sequence.newest or 0
             return message
+
         node.last_position = node.sequence.place(message.seq, message.timestamp)
         if (lost := node.sequence.take_lost_position()) is not None:
             node.lost_because = f"a birth may have been missed, as there was a gap before seq {message.seq}"
@@ -233,6 +245,7 @@ class SparkplugNodes:
         bd_seq = _find_bd_seq(message)
         if None not in (bd_seq, node.bd_seq) and not node.sequence.missing and bd_seq != node.bd_seq:
             return []  # The broker has noticed the end of an earlier connection, and the node is online again.
+
         namespace, group, name = key
         topics = [f"{namespace}/{group}/DDEATH/{name}/{device}" for device in node.births if device]
         self._drop_births(node, [*node.births])
@@ -264,6 +277,7 @@ class SparkplugNodes:
                 ambiguous.add(metric.alias)
         for alias in ambiguous:
             del birth.names[alias]
+
         node.births[device] = birth
         self._count_bytes(node, birth.bytes)
         if not device:
@@ -284,7 +298,10 @@ def _get_time(message: Any) -> int | None:
 
 
 def _find_bd_seq(message: Any) -> int | None:
-    return next((metric.long_value or metric.int_value for metric in message.metrics if metric.name == b"bdSeq"), None)
+    for metric in message.metrics:
+        if metric.name == b"bdSeq":
+            return int(metric.long_value or metric.int_value)
+    return None
 
 
 def _join_name(prefix: str, name: bytes) -> str:
@@ -336,18 +353,21 @@ def _read_metrics(
         time = _get_time(metric) or outer_time
         if metric.is_historical and not depth and not metric.timestamp:
             raise DecodeError(f"the historical Sparkplug metric {quote_value(name)} has no timestamp")
+
         if metric.is_null:
             yield _make_metric(name, None, time)
         elif metric.HasField("template_value"):
             yield from _read_metrics(_list_members(metric, depth), birth, f"{name}.", time, depth + 1)
-            for parameter in () if metric.template_value.is_definition else metric.template_value.parameters:
-                value = read_value(parameter, parameter.datatype)
-                yield _make_metric(_join_name(f"{name}.", parameter.name), value, time)
+            if not metric.template_value.is_definition:
+                for parameter in metric.template_value.parameters:
+                    value = read_value(parameter, parameter.datatype)
+                    yield _make_metric(_join_name(f"{name}.", parameter.name), value, time)
         else:
             datatype = metric.datatype or birth.datatypes.get(name)
             if datatype is None and (has_ambiguous_sign(metric) or metric.bytes_value):
                 raise MissingBirthError(f"the datatype of Sparkplug metric {quote_value(name)} is not known")
             yield _make_metric(name, read_value(metric, datatype or 0), time)
+
         for key, value in zip(metric.properties.keys, metric.properties.values, strict=False):
             if key == b"Quality":
                 yield _make_metric(f"{name}.Quality", read_value(value, _QUALITY_DATATYPE), time)

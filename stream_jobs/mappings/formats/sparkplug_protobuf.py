@@ -64,6 +64,7 @@ def _build_payload_class() -> Any:
                 field.oneof_index = 0
         if "_value" in declarations:
             message.oneof_decl.add(name="value")
+
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("Payload"))
@@ -147,6 +148,9 @@ def _read_array(data: bytes, datatype: int) -> list[Any] | bytes:
 
 def _read_dataset(dataset: Any) -> list[dict[str, Any]]:
     columns = [decode_name(column) for column in dataset.columns]
-    if {len(columns)} != {len({*columns}), len(dataset.types), *(len(row.elements) for row in dataset.rows)}:
+    width = len(columns)
+    has_distinct_names = len(set(columns)) == width
+    has_full_rows = all(len(row.elements) == width for row in dataset.rows)
+    if not (has_distinct_names and has_full_rows and len(dataset.types) == width):
         raise DecodeError("a Sparkplug dataset needs a distinct name, a type and a cell in each row for every column")
     return [dict(zip(columns, map(read_value, row.elements, dataset.types), strict=True)) for row in dataset.rows]

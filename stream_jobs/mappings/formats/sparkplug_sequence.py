@@ -31,6 +31,7 @@ class NodeSequence:
         if position - _SEQ_COUNT in self.missing and timestamp <= self._newest_timestamp:
             self.missing.remove(position - _SEQ_COUNT)
             return position - _SEQ_COUNT
+
         self.missing.update(range(self.newest + 1, position))
         self.newest = position
         self._newest_timestamp = timestamp

@@ -70,6 +70,7 @@ class _Table:
         self._types = dict(zip(header[1:], annotations.get("#datatype", [])[1:], strict=False))
         self._defaults = dict(zip(header[1:], annotations.get("#default", [])[1:], strict=False))
         groups = dict(zip(header[1:], annotations.get("#group", [])[1:], strict=False))
+
         self._is_pivoted = "_field" not in header and "_value" not in header and bool(groups)
         required = ("_time", "_measurement") if self._is_pivoted else ("_time", "_measurement", "_field", "_value")
         if missing := [name for name in required if name not in header]:
@@ -77,6 +78,7 @@ class _Table:
                 f"the table at line {line} lacks {' and '.join(missing)}; export it without pivot(), keep() or drop(), "
                 "or state its rows with --sql"
             )
+
         others = [name for name in header if name not in _OWN_COLUMNS]
         self._fields = [name for name in others if groups.get(name) == "false"] if self._is_pivoted else ["_value"]
         self._tags = sorted(name for name in others if name not in self._fields)
@@ -85,14 +87,16 @@ class _Table:
         """Return the row's point and its time in microseconds. Raise DecodeError if it is malformed."""
         if len(row) != len(self._header):
             raise DecodeError(f"the row has {len(row)} cells, and its table's header has {len(self._header)}")
+
         cells = {name: cell or self._defaults.get(name, "") for name, cell in zip(self._header, row, strict=True)}
         if not cells["_measurement"] or not (self._is_pivoted or cells["_field"]):
             raise DecodeError("the row has no _measurement or no _field")
-        fields = {
-            name if self._is_pivoted else cells["_field"]: self._parse_value(name, cells[name])
-            for name in self._fields
-            if cells[name]
-        }
+
+        fields = {}
+        for column in self._fields:
+            if cells[column]:
+                name = column if self._is_pivoted else cells["_field"]
+                fields[name] = self._parse_value(column, cells[column])
         tags = {name: cells[name] for name in self._tags if cells[name]}
         return {"name": cells["_measurement"], "tags": tags, "fields": fields}, _parse_time_us(cells["_time"])
 
@@ -129,15 +133,16 @@ def read_annotated_csv(lines: Iterable[str]) -> Iterator[Message]:
     """Yield a message for each row. Raise StopError if a table has no points, or reports that the query failed."""
     annotations: dict[str, list[str]] = {}
     table: _Table | None = None
+
     rows = _read_rows(lines)
     for line, row in rows:
         if not any(row):
-            table = None
+            table = None  # An empty line ends a table.
         elif row[0] in _ANNOTATIONS:
             table = None
             annotations[row[0]] = row
         elif table is None and row[0].startswith("#"):
-            continue
+            continue  # This is a comment.
         elif table is None and row[-2:] == ["error", "reference"]:
             _, cells = next(rows, (line, []))
             raise StopError(f"the export is incomplete, because its query failed: {quote_value(','.join(cells))}")

@@ -58,6 +58,7 @@ def open_mapped_file(path: Path, config: Path, name: str, topic: str) -> MappedF
     mapping = mappings[name]
     if mapping.stream != READINGS:
         raise SettingsError(f"mapping {name} writes the stream {mapping.stream}, and only readings can be imported")
+
     table = next(table for table in TomlFile.read(config).tables["mappings"] if table["name"] == name)
     # The table may have passwords, so only its digest is stored.
     digest = hashlib.sha256(json.dumps([table, topic], sort_keys=True, default=str).encode()).hexdigest()
@@ -111,17 +112,21 @@ class MappedFile:
         content = detect_file_type(self._path)
         if content.kind != "text":
             raise StopError(f"{self._path} is a table, and a mapping reads messages; import it without --mapping")
+
         kind = self._detect_kind(read_first_line(self._path, content))
         self._check_options(options, kind)
         if kind != _RECORDING:
             self._check_topic()
+
         table = TableFormat(format=kind, packed=content.packed, member=content.member)
         plan = build_source_plan(self.definition, table, names_devices=self._names_devices)
         line_count, notes = _survey_lines(read_lines(self._path, content))
         # Other mappings take other topics of a recording, so their imports are no corrections of this one.
         part = self._mapping.name if kind == _RECORDING else ""
         plan = msgspec.structs.replace(plan, source_part=part, row_count=line_count, notes=notes)
-        return self._plan_time_unit(plan, content, options.time_unit) if kind == _LINE_PROTOCOL else plan
+        if kind == _LINE_PROTOCOL:
+            return self._plan_time_unit(plan, content, options.time_unit)
+        return plan
 
     def _detect_kind(self, first_line: str) -> str:
         is_csv = is_annotated_header(first_line)
@@ -131,6 +136,7 @@ class MappedFile:
             return _RECORDING
         if is_csv:
             return _ANNOTATED_CSV
+
         payload = first_line.partition(" ")[2]
         has_topic = first_line.startswith("{") or payload.startswith(("{", "[")) or is_line_protocol(payload)
         return _RECORDING if has_topic and not is_line_protocol(first_line) else _LINE_PROTOCOL
@@ -140,11 +146,11 @@ class MappedFile:
         allowed = ["time_unit"] if kind == _LINE_PROTOCOL else []
         if not self._has_mapping:
             allowed.append("device_column")
-        given = [name for name, value in msgspec.structs.asdict(options).items() if value and name not in allowed]
+        useless = [name for name, value in msgspec.structs.asdict(options).items() if value and name not in allowed]
         if self._is_topic_given and kind == _RECORDING:
-            given.append("topic")
-        if given:
-            raise SettingsError(f"--{given[0].replace('_', '-')} does not apply to {kind}; leave it out")
+            useless.append("topic")
+        if useless:
+            raise SettingsError(f"--{useless[0].replace('_', '-')} does not apply to {kind}; leave it out")
         if options.time_unit not in ("", *TIME_UNITS):
             raise SettingsError(f"--time-unit is {quote_value(options.time_unit)}; choose from {', '.join(TIME_UNITS)}")
 
@@ -167,6 +173,7 @@ class MappedFile:
         # InfluxDB 1 marks its exports, which are always in nanoseconds.
         if not unit and next(read_lines(self._path, content), "").startswith("# INFLUXDB EXPORT"):
             unit = "ns"
+
         if not unit:
             examples: dict[TimeUnit, str] = {}
             for line, timestamp in find_timestamps(read_lines(self._path, content)):
@@ -182,7 +189,7 @@ class MappedFile:
     def read_batches(self, plan: Plan, after: FilePosition) -> Iterator[FileBatch]:
         batches = self._build_batches(plan, after.line)
         if after.line:
-            return batches
+            return batches  # The rest of a resumed import need not have readings.
         advice = "check the mapping" if self._has_mapping else "if it is a table, give its --header-line"
         return require_readings(batches, f"{advice}, or state the file's rows with --sql")
 
@@ -200,6 +207,7 @@ class MappedFile:
         self._precision = plan.time.unit if plan.table.format == _LINE_PROTOCOL else ""
         builder = BatchBuilder()
         line = after_line
+
         for message in self._read_messages(plan):
             if message.line <= after_line:
                 if message.topic:
@@ -207,6 +215,7 @@ class MappedFile:
                     self._add_message(message, BatchBuilder())
                     self._unmapped = 0
                 continue
+
             # The last batch must have the last message, because that may be half written.
             if builder.is_full:
                 yield builder.flush(line)
@@ -220,10 +229,13 @@ class MappedFile:
         except DecodeError as error:
             builder.reject(message.line, message.text, str(error))
             return
+
         if not items:
-            self._first_unmapped = self._first_unmapped if self._unmapped else message.line
+            if not self._unmapped:
+                self._first_unmapped = message.line
             self._unmapped += 1
             return
+
         builder.rows += 1
         for item in items:
             device = item.device if self._names_devices else None
@@ -238,19 +250,20 @@ class MappedFile:
         """Return the message's items, or raise DecodeError. Single bad lines of a message go to `builder`."""
         if message.error:
             raise DecodeError(message.error)
+
         lines = self._decoder.lines
         if message.point is not None:
             return lines.decode_point(self._topic, message.point, len(message.text), message.time_us)
         if self._precision:
             return lines.decode_line(self._topic, message.payload, self._precision, _NEVER_RECEIVED_US)
+
         if self._mapping.format == "influx":
             items, rejected, _ = self._decoder.decode_lines(message.topic, message.payload, _NEVER_RECEIVED_US)
             if rejected and not items:
                 raise rejected[0].error
             for bad in rejected:
-                builder.reject(
-                    message.line, f"{message.topic} {bad.payload.decode('utf-8', 'surrogateescape')}", bad.reason
-                )
+                text = bad.payload.decode("utf-8", "surrogateescape")
+                builder.reject(message.line, f"{message.topic} {text}", bad.reason)
             return items
 
         items = self._decoder.decode(message.topic, message.payload, _NEVER_RECEIVED_US)

@@ -51,17 +51,18 @@ def _split_in_windows(
                 consumed = number - 1
                 break
             yield lines_before + number, item
+
         window = extended[consumed:]
         lines_before += consumed
 
 
 def _take_lines(lines: Iterator[bytes]) -> list[bytes]:
-    taken = []
+    window = []
     size = 0
     while size < WINDOW_BYTES and (line := next(lines, None)) is not None:
-        taken.append(line)
+        window.append(line)
         size += len(line)
-    return taken
+    return window
 
 
 def _split_points(lines: Iterable[str]) -> Iterator[tuple[int, bytes]]:
@@ -86,7 +87,7 @@ def read_line_protocol(lines: Iterable[str]) -> Iterator[Message]:
 
 
 def read_recording(lines: Iterable[str], *, is_hex: bool) -> Iterator[Message]:
-    """Yield a message for each topic and payload; see `recorded_messages.py`."""
+    """Yield a message for each topic and payload; see `learning/recorded_messages.py`."""
     for number, message in _split_in_windows(lines, lambda window: _split_recording(window, is_hex=is_hex)):
         yield message._replace(line=number)
 

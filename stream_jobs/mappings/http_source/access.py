@@ -109,14 +109,15 @@ class HttpAccess:
         digests = [_hash_token(token) for token in _list_tokens(authorization, parameters)]
         if not digests:
             raise RefusedRequestError(401, "the request has no token; send the header Authorization: Bearer TOKEN")
-        matches = [
-            token.mapping
-            for digest in digests
-            for expected, token in self._tokens.items()
-            if hmac.compare_digest(digest, expected)
-        ]
+
+        matches = []
+        for digest in digests:
+            for expected, token in self._tokens.items():
+                if hmac.compare_digest(digest, expected):
+                    matches.append(token.mapping)
         if not matches:
             raise RefusedRequestError(401, "authorization failed: no mapping has this token")
+
         if matches[0].name in self.problems:
             # Senders keep their data after 503, whereas Telegraf drops it after 401.
             raise RefusedRequestError(503, "the server's token file is not valid; send the request again")
@@ -133,10 +134,10 @@ def _check_relay_host(settings: MappingSettings) -> None:
         )
 
 
-def _index_tokens(mapping: Mapping, texts: list[str], known: Map[bytes, _Token]) -> dict[bytes, _Token]:
+def _index_tokens(mapping: Mapping, texts: list[str], admitted_tokens: Map[bytes, _Token]) -> dict[bytes, _Token]:
     """Return a mapping's tokens by their digests. Raise SettingsError if another mapping has one of them."""
     tokens = {_hash_token(text): _Token(text, mapping) for text in texts}
-    for digest, other in known.items():
+    for digest, other in admitted_tokens.items():
         if digest in tokens and other.mapping is not mapping:
             raise SettingsError(
                 f"{mapping.place}: the mappings {other.mapping.name} and {mapping.name} have the same token; the "
@@ -185,6 +186,7 @@ def _list_tokens(authorization: str, parameters: Map[str, str]) -> Iterator[str]
             credentials = base64.b64decode(credentials).decode("latin-1")
         except ValueError:
             raise RefusedRequestError(401, "the credentials of Authorization: Basic are not base64") from None
+
     if authorization:
         yield credentials or scheme
     if ":" in credentials:

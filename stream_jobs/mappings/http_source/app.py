@@ -66,7 +66,9 @@ class Response(NamedTuple):
 
     @classmethod
     def for_document(cls, document: Map[str, Any] | None) -> Response:
-        return cls(204) if document is None else cls(200, json.dumps(document).encode())
+        if document is None:
+            return cls(204)
+        return cls(200, json.dumps(document).encode())
 
     @classmethod
     def for_error(cls, status: int, message: str) -> Response:
@@ -158,12 +160,14 @@ class HttpApp:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + BODY_TIMEOUT_S
         reserved = 0
+
         try:
             while True:
                 async with asyncio.timeout_at(min(deadline_s, loop.time() + BODY_PAUSE_S)):
                     event = await receive()
                 if event["type"] == "http.disconnect":
                     raise ConnectionAbortedError
+
                 body.add(event["body"])
                 growth = len(body) - reserved
                 reserved = len(body)

@@ -24,6 +24,7 @@ class RequestBody:
         encoding = encoding.strip().lower()
         if encoding not in ("", "identity", "gzip", "x-gzip"):
             raise RefusedRequestError(415, f"Content-Encoding is {quote_value(encoding)}; send gzip, or no encoding")
+
         self._gzip = zlib.decompressobj(_GZIP_WINDOW_BITS) if encoding.endswith("gzip") else None
         self._bytes_max = bytes_max
         self._sent_bytes = 0
@@ -39,6 +40,7 @@ class RequestBody:
         if self._gzip is None:
             self._content += chunk
             return
+
         while chunk:
             if self._gzip.eof:  # A gzip stream may have several members.
                 self._gzip = zlib.decompressobj(_GZIP_WINDOW_BITS)

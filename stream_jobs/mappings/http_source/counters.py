@@ -35,6 +35,7 @@ class RequestCounters:
         text = f"{error.status} to {client}: {error}"
         self.refusals[mapping] += 1
         self.last_refusals[mapping] = text
+
         now_s = self._clock.monotonic_s()
         if now_s < self._report_at_s.get(mapping, 0.0):
             return

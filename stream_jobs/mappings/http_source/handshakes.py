@@ -48,7 +48,10 @@ class DatabaseCatalog:
         results = []
         for number, statement in enumerate(statements):
             series = self._run_statement(mapping, " ".join(statement.split()), parameters.get("db", ""))
-            results.append({"statement_id": number, "series": [series]} if series else {"statement_id": number})
+            result: dict[str, Any] = {"statement_id": number}
+            if series:
+                result["series"] = [series]
+            results.append(result)
         return {"results": results}
 
     def _run_statement(self, mapping: str, statement: str, database: str) -> dict[str, Any] | None:

@@ -56,7 +56,7 @@ class ConnectionRelay:
         if owner is None or len(self._tasks) >= RELAYED_MAX:
             return False
         if peer in self._access.partner_hosts or not self._access.admits_peer(peer):
-            return False
+            return False  # It was passed on once already, or must be refused.
 
         task = asyncio.create_task(self._pass_on(connection, owner))
         self._tasks.add(task)
@@ -78,8 +78,9 @@ class ConnectionRelay:
             if not await self._connect(upstream, owner):
                 return
 
-            copies = [asyncio.create_task(_copy_bytes(*ends)) for ends in ((client, upstream), (upstream, client))]
-            answers = copies[1]
+            requests = asyncio.create_task(_copy_bytes(client, upstream))
+            answers = asyncio.create_task(_copy_bytes(upstream, client))
+            copies = [requests, answers]
             try:
                 # An owner that is cut off never closes its end.
                 while self._owner == owner and not answers.done():

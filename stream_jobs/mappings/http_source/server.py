@@ -50,11 +50,12 @@ class _BoundedListener(socket.socket):
         if len(self._connections) >= SOCKETS_MAX:
             connection.close()
             raise ConnectionAbortedError  # asyncio ignores it, and accepts again later.
+
         # Without this option, the body of a response is sent 40 ms after its headers.
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._connections.append(connection)
         if self._relay.take(connection, address[0]):
-            raise ConnectionAbortedError
+            raise ConnectionAbortedError  # The relay has the connection, so uvicorn must not see it.
         return connection, address
 
 
@@ -90,10 +91,14 @@ class HttpServer:
                 f"cannot listen on {format_host_port(host, port)}: {error.strerror}; stop the program that uses it, "
                 "which may be InfluxDB, or set http_host and http_port in [mapping]"
             ) from None
+
         self._listener = _BoundedListener(listener, relay)
         self.relay = relay
-        self.relay_address = (relay.own_host, self._listener.getsockname()[1]) if relay.own_host else None
-        self.url = f"{'https' if tls else 'http'}://{format_host_port(host, self._listener.getsockname()[1])}"
+        bound_port = self._listener.getsockname()[1]
+        scheme = "https" if tls else "http"
+        self.relay_address = (relay.own_host, bound_port) if relay.own_host else None
+        self.url = f"{scheme}://{format_host_port(host, bound_port)}"
+
         config = uvicorn.Config(
             self._serve_request,
             interface="asgi3",
@@ -110,6 +115,7 @@ class HttpServer:
         )
         config.load()
         config.ssl = tls
+
         self._server = uvicorn.Server(config)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="http", daemon=True)
@@ -156,7 +162,8 @@ class HttpServer:
         except asyncio.CancelledError:  # uvicorn ends the remaining requests when it stops, and would answer 500.
             response = Response.for_error(503, "the service is stopping; send the request again")
         if response is None:
-            return
+            return  # The client has disconnected.
+
         # The timer also ends a client that reads no response, or that keeps sending a body which was refused.
         connection.start_idle_timer()
         headers = response.list_headers()

@@ -81,6 +81,7 @@ class HttpSource:
         self._flush_interval_s = settings.flush_interval_s
         self._collector = collector
         self._log_writer = log_writer
+
         self._counters = RequestCounters(clock, alert)
         self.queue = WriteQueue(
             [mapping.name for mapping in mappings],
@@ -90,10 +91,12 @@ class HttpSource:
             lambda: log_writer.ready,
             log_writer.wake,
         )
+
         self._access = HttpAccess(settings, mappings)
         self._app = HttpApp(settings, self._access, self.queue, self._counters)
         relay = ConnectionRelay(settings.http_relay_host, self._access)
         self.server = HttpServer(self._app, settings.http_host, settings.http_port, self._access.tls, relay)
+
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
         self._reload_at_s = 0.0
@@ -131,7 +134,7 @@ class HttpSource:
 
     @property
     def is_drained(self) -> bool:
-        """Whether every admitted write is durable."""
+        """True if every admitted write is durable."""
         return not (self.queue.has_admitted or self._unflushed or self._flushed)
 
     def _get_handler(self, write: Write) -> MappingMessageHandler:
@@ -179,6 +182,7 @@ class HttpSource:
                 budget -= self._decode_next_lines(handler, write)
             if write not in self._remaining_lines:
                 self._complete(handler, admitted.popleft())
+
             self.queue.note_progress()
             if self._clock.monotonic_s() > deadline_s:
                 return
@@ -234,6 +238,7 @@ class HttpSource:
         """Store the values of the query string as a message of their own, or keep them as a dead letter."""
         if is_query_ignored(write.query, handler.mapping):
             return
+
         reason = "only a mapping of JSON without a preset reads it; list the parameters in `ignore` to skip them"
         if reads_query_values(handler.mapping):
             try:
@@ -297,7 +302,10 @@ class HttpSource:
             self._log_writer.put(EncodedRecord("", write.topic, dead_letter, write.pending))
 
     def is_flush_due(self, now_s: float) -> bool:
-        return bool(self._unflushed) and (not self._flushed or now_s >= self._flushed_at_s + self._flush_interval_s)
+        if not self._unflushed:
+            return False
+        is_flush_in_flight = bool(self._flushed)
+        return not is_flush_in_flight or now_s >= self._flushed_at_s + self._flush_interval_s
 
     def on_flush(self, now_s: float) -> None:
         """Record that all rows were flushed, which an MQTT session may have caused."""

@@ -56,9 +56,8 @@ class ChunkPlan(msgspec.Struct, array_like=True, frozen=True):
         cls, end: int, time_us: int, digest: int, numbers: SingleSessionNumbering, batches: Sequence[MappedBatch]
     ) -> ChunkPlan:
         """Create the plan for batches that have not been numbered yet."""
-        return cls(
-            _VERSION, end, time_us, digest, numbers.epoch, [numbers.last_seq(name) for name in _producer_names(batches)]
-        )
+        seqs = [numbers.last_seq(name) for name in _producer_names(batches)]
+        return cls(_VERSION, end, time_us, digest, numbers.epoch, seqs)
 
     def resume(self, numbers: SingleSessionNumbering, batches: Sequence[MappedBatch]) -> None:
         """Reset `numbers` so that it gives the batches the same numbers as they had before."""
@@ -72,9 +71,8 @@ class ChunkPlan(msgspec.Struct, array_like=True, frozen=True):
     def from_metadata(cls, metadata: str) -> ChunkPlan | None:
         """Decode an offset's metadata. Return None if it contains no plan of a known version."""
         try:
-            plan = msgspec.msgpack.decode(
-                zlib.decompress(base64.b64decode(metadata, validate=True)), type=prepare_type(cls)
-            )
+            encoded_plan = zlib.decompress(base64.b64decode(metadata, validate=True))
+            plan = msgspec.msgpack.decode(encoded_plan, type=prepare_type(cls))
         except (*DECODE_ERRORS, ValueError, zlib.error):
             return None
         return plan if plan.version in (VERSION_BATCH_PER_DEVICE, _VERSION) else None

@@ -81,15 +81,18 @@ class KafkaMapping:
         self.unacknowledged = 0
         self.durable_batches = self.durable_rows = 0
         self.failure: BaseException | None = None
+
         self._settings = settings
         self._clock = clock
         self._alarm = alarm
         self._source = self.mapping.source or settings.log_connection
         self._numbers = SingleSessionNumbering(lambda: secrets.randbits(32))
         self.log_writer = MappingLogWriter(settings, self._numbers, clock, self._count_durable, alarm)
+
         self._stopping = threading.Event()
         self._stop_at_s = 0.0
         self._thread = threading.Thread(target=self._run, name=f"mapping-{self.mapping.name}", daemon=True)
+
         self._positions: dict[int, int] = {}
         """For each partition, the offset below which all rows are in the log."""
         self._uncommitted: set[int] = set()
@@ -98,7 +101,7 @@ class KafkaMapping:
 
     @property
     def ready(self) -> bool:
-        """Whether the mapping is reading, or only waiting for its topic to be created."""
+        """True if the mapping is reading, or only waiting for its topic to be created."""
         return self.state in ("connected", "waiting")
 
     @property
@@ -154,6 +157,7 @@ class KafkaMapping:
             # counts here, because the reader reports an outage itself.
             with contextlib.suppress(RetryError), contextlib.closing(AccessChecker(self._source)) as checker:
                 checker.check_source(self.mapping.kafka, group)
+
         reader = self._open_reader(group)
         try:
             self._run_writer_until(lambda: self.log_writer.ready)
@@ -162,19 +166,23 @@ class KafkaMapping:
             self._handler.on_connect()
             self._positions.clear()
             self._uncommitted.clear()
+
             discover_at_s = 0.0
             while not self._stopping.is_set():
                 started_s = time.monotonic()
                 if started_s >= discover_at_s:
-                    discover_at_s = started_s + (
-                        _PARTITIONS_INTERVAL_S if self._discover_partitions(reader) else _MISSING_TOPIC_INTERVAL_S
-                    )
+                    if self._discover_partitions(reader):
+                        discover_at_s = started_s + _PARTITIONS_INTERVAL_S
+                    else:
+                        discover_at_s = started_s + _MISSING_TOPIC_INTERVAL_S
                     backoff.reset()
+
                 if self.latest_handler is not self._handler:
                     reader = self._switch_handler(reader, self.latest_handler)
                 if not self._positions:
                     self._stopping.wait(_READ_TIMEOUT_S)
                     continue
+
                 fetched = reader.read(_READ_TIMEOUT_S)
                 for partition, records in fetched.items():
                     self._process_records(reader, partition, records)
@@ -183,6 +191,7 @@ class KafkaMapping:
                 elif not reader.is_behind:
                     # Let more records accumulate, so that their rows share a batch.
                     self._stopping.wait(started_s + self._settings.flush_interval_s - time.monotonic())
+
             self._commit_positions(reader)
         finally:
             reader.close()
@@ -229,10 +238,11 @@ class KafkaMapping:
                 _log.warning("mapping %s waits for %s, which does not exist yet", self.mapping.name, self.waiting_for)
             self.state = "waiting"
             return False
-        new = partitions - self._positions.keys()
-        for partition in sorted(new):
+
+        new_partitions = partitions - self._positions.keys()
+        for partition in sorted(new_partitions):
             self._positions[partition] = self._recover_position(reader, partition)
-        if new:
+        if new_partitions:
             reader.assign(self._positions)
         self.waiting_for = ""
         self.state = "connected"
@@ -243,7 +253,8 @@ class KafkaMapping:
         first, end = reader.offset_range(partition)
         committed = reader.committed(partition)
         if committed is None:
-            return first
+            return first  # The mapping has never read this partition.
+
         plan = ChunkPlan.from_metadata(committed.note)
         position = committed.offset if plan is None else plan.end
         if position > end:
@@ -252,11 +263,11 @@ class KafkaMapping:
                 "reading it from the start"
             )
             return first
+
         if committed.offset < first:
             text = (
                 f"{self._describe_partition(partition)} has lost its records from {committed.offset} to "
-                f"{first - 1} before all were "
-                "read; increase retention.ms"
+                f"{first - 1} before all were read; increase retention.ms"
             )
             self._alarm(DataLoss(text, "mapped Kafka topic"))
         elif plan is not None:
@@ -288,26 +299,35 @@ class KafkaMapping:
             session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
             record_count, batches, dead_letters = self._decode_chunk(records, time_us, session)
             end = records[record_count - 1].offset + 1
+
             chunk_digest = compute_chunk_digest(self.log_writer.log_id, batches)
             resumed = plan is not None and plan.digest == chunk_digest
             if plan is not None and resumed:
                 plan.resume(self._numbers, batches)
             else:
-                metadata = ChunkPlan.for_batches(end, time_us, chunk_digest, self._numbers, batches).to_metadata()
-                assert len(metadata) <= OFFSET_METADATA_BYTES_MAX, "a number for each stream"
-                self._uncommitted.discard(partition)
-                other_offsets = {other: SourceOffset(self._positions[other]) for other in self._uncommitted}
-                reader.commit({**other_offsets, partition: SourceOffset(records[0].offset, metadata)})
-                self._uncommitted.clear()
+                new_plan = ChunkPlan.for_batches(end, time_us, chunk_digest, self._numbers, batches)
+                self._commit_plan(reader, partition, records[0].offset, new_plan)
+
             self.unacknowledged = record_count
             self._append([*batches, *dead_letters])
             self.unacknowledged = 0
             self._positions[partition] = end
             self._uncommitted.add(partition)
+
             if resumed or len(self._numbers) > self._settings.devices_max:
                 self._rotate_session()
             records = records[record_count:]
             plan = None
+
+    def _commit_plan(self, reader: TopicReader, partition: int, first_offset: int, plan: ChunkPlan) -> None:
+        """Commit the plan of a chunk, along with the positions that other partitions have reached."""
+        metadata = plan.to_metadata()
+        assert len(metadata) <= OFFSET_METADATA_BYTES_MAX, "a number for each stream"
+
+        self._uncommitted.discard(partition)
+        other_offsets = {other: SourceOffset(self._positions[other]) for other in self._uncommitted}
+        reader.commit({**other_offsets, partition: SourceOffset(first_offset, metadata)})
+        self._uncommitted.clear()
 
     def _decode_chunk(
         self, records: Sequence[TopicRecord], time_us: int, session: str
@@ -324,6 +344,7 @@ class KafkaMapping:
         devices: set[str] = set()
         topic_of = functools.cache(self.mapping.topic_for_key)
         add_alike = functools.partial(collector.add_uniform, self.mapping, session, bytes_max=CHUNK_BYTES_MAX)
+
         for first in range(0, len(records), UNIFORM_GROUP_SIZE):
             group = records[first : first + UNIFORM_GROUP_SIZE]
             topics = [topic_of(record.key) for record in group]
@@ -331,6 +352,7 @@ class KafkaMapping:
             received_us = [
                 ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
             ]
+
             added = self._handler.handle_uniform(topics, payloads, received_us, add_alike) if session else 0
             record_count += added
             for topic, payload, at_us in zip(topics[added:], payloads[added:], received_us[added:], strict=True):
@@ -347,7 +369,8 @@ class KafkaMapping:
                     collector.add(self.mapping, item, PendingMessage(0, 0))
                     devices.add(item.device)
             if record_count < first + len(group):
-                break
+                break  # The chunk is full.
+
         self._handler.report_activity()
         return record_count, collector.take_batches(everything=True), dead_letters
 
@@ -378,12 +401,8 @@ class KafkaMapping:
 
     def _close_session(self) -> None:
         """Append the close records of the current producer session."""
-        self._append(
-            [
-                EncodedRecord(device, "", value, None)
-                for device, value in self._numbers.close_idle_sessions(everything=True)
-            ]
-        )
+        close_records = self._numbers.close_idle_sessions(everything=True)
+        self._append([EncodedRecord(device, "", value, None) for device, value in close_records])
 
     def _count_durable(self, entry: LogEntry) -> None:
         if isinstance(entry, MappedBatch):

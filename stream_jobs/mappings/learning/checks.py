@@ -62,23 +62,37 @@ def check_mappings(
     parsed = [sample for sample in samples if sample.value is not None]
     traces = [[*filter(None, map(tracer.trace, parsed))] for tracer in tracers]
     all_traces = [trace for mapping_traces in traces for trace in mapping_traces]
-    times = {path for trace in all_traces for path, _, use in trace.leaves if use.is_time}
+    times = _find_time_paths(all_traces)
+
     results = []
     for mapping, tracer, own_traces in zip(mappings, tracers, traces, strict=True):
         rows, errors = decode_samples(mapping, samples, now_us)
         findings = [*_report_errors(samples, errors)] if report_errors else []
         if tracer.untraced:
             findings.append(Finding("warning", f"{count_of(tracer.untraced, 'message')} had too many fields to check"))
+
         if mapping.stream == READINGS:
             findings += [*_check_merges(mapping, own_traces)] or _check_collisions(samples, rows)
-            own_times = {path for trace in own_traces for path, _, use in trace.leaves if use.is_time}
+            own_times = _find_time_paths(own_traces)
             findings += check_times(mapping, own_traces, rows, times - own_times, now_us)
-            findings += [*check_stated_zone(mapping, own_traces), *check_times_in_names(own_traces)]
-            findings += [*check_compact_dates(own_traces), *check_modifiers(own_traces)]
+            findings += check_stated_zone(mapping, own_traces)
+            findings += check_times_in_names(own_traces)
+            findings += check_compact_dates(own_traces)
+            findings += check_modifiers(own_traces)
             findings += check_stored_values(own_traces)
         results.append(findings)
+
     results[0] += _check_conservation(all_traces)
-    return [[*{finding.text: finding for finding in findings}.values()] for findings in results]
+    return [_remove_duplicates(findings) for findings in results]
+
+
+def _find_time_paths(traces: Sequence[Trace]) -> set[LeafPath]:
+    return {path for trace in traces for path, _, use in trace.leaves if use.is_time}
+
+
+def _remove_duplicates(findings: list[Finding]) -> list[Finding]:
+    by_text = {finding.text: finding for finding in findings}
+    return list(by_text.values())
 
 
 def _report_errors(samples: Sequence[Sample], errors: dict[int, str]) -> Iterator[Finding]:
@@ -99,24 +113,29 @@ def explain_unwanted(path: LeafPath, value: Any) -> str:
         return "a time, not used for the rows"
     if is_identifier(path, value):
         return "an identifier"
-    return "encoded as hexadecimal, base64 or bytes" if is_encoded(path, value) else ""
+    if is_encoded(path, value):
+        return "encoded as hexadecimal, base64 or bytes"
+    return ""
 
 
 def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
     """Report the values that no mapping uses. Warn where they seem to be what the message is about."""
-    used = {(id(trace.sample), path) for trace in traces for path, _, use in trace.leaves if use != Use()}
-    measurements = Counter(
-        id(trace.sample)
-        for trace in traces
-        for path, value, use in trace.leaves
-        if use.stored_in and is_measured(path, value) and not is_radio_detail(path)
-    )
+    used = set()
+    measurements: Counter[int] = Counter()
+    for trace in traces:
+        for path, value, use in trace.leaves:
+            if use != Use():
+                used.add((id(trace.sample), path))
+            if use.stored_in and is_measured(path, value) and not is_radio_detail(path):
+                measurements[id(trace.sample)] += 1
+
     encoded = []
     by_reason: dict[str, list[str]] = defaultdict(list)
     for trace in traces:
         for path, value, _ in trace.leaves:
             if (id(trace.sample), path) in used:
                 continue
+
             field = format_path(path, any_index=True) or f"the payload of {trace.sample.topic}"
             reason = explain_unwanted(path or (trace.sample.topic.rpartition("/")[2],), value)
             by_reason[reason or _explain_unused(path)].append(field)
@@ -124,6 +143,7 @@ def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
                 encoded.append(field)
             elif is_bad_quality(path, value):
                 yield Finding("warning", f"{field} marks a value as bad, but the value is stored like any other")
+
     if encoded:
         yield Finding(
             "warning", f"the values encoded in {list_some(encoded)} are not stored; the sender must decode them"
@@ -135,13 +155,15 @@ def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
 def _explain_unused(path: LeafPath) -> str:
     if is_reception(path):
         return "details of the reception"
-    return "describes a value" if is_annotation(path) else "not read by the mapping"
+    if is_annotation(path):
+        return "describes a value"
+    return "not read by the mapping"
 
 
 def _hides_measurements(trace: Trace, path: LeafPath, stored: int) -> bool:
     """Return True unless the `stored` measurements seem to be what the encoded field contains."""
     if is_reception(path) or re.search("key|session", format_path(path), re.IGNORECASE):
-        return False
+        return False  # Keys and the tokens of gateways are encoded too, but measure nothing.
     is_decoded = stored >= _DECODED_VALUES_MIN or any(
         use.stored_in and re.search("decoded|object|parsed|payload", format_path(other[:-1]), re.IGNORECASE)
         for other, _, use in trace.leaves
@@ -186,15 +208,19 @@ def _may_name_value(row: Row, path: LeafPath, value: Any) -> bool:
 
 def _find_scope(path: LeafPath) -> LeafPath:
     """Return the path of the innermost list element that contains the value."""
-    return path[: max((number + 1 for number, step in enumerate(path) if isinstance(step, int)), default=0)]
+    while path and not isinstance(path[-1], int):
+        path = path[:-1]
+    return path
 
 
 def _list_contexts(trace: Trace) -> Iterator[tuple[Row, list[tuple[LeafPath, Any]]]]:
     """Yield each stored number's row with the fields around it that are part of neither a name nor the time."""
     by_scope = defaultdict(list)
     for path, value, use in trace.leaves:
-        if not (use.is_name or use.is_time) and type(value) in (str, int) and isinstance(path[-1:] and path[-1], str):
+        is_named_field = bool(path) and isinstance(path[-1], str)
+        if is_named_field and type(value) in (str, int) and not (use.is_name or use.is_time):
             by_scope[_find_scope(path)].append((path, value))
+
     for path, _, use in trace.leaves:
         around = [leaf for end in range(len(path)) for leaf in by_scope.get(path[:end], ()) if leaf[0] != path]
         for number in use.stored_in:
@@ -208,11 +234,13 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
     moments: dict[object, tuple[Any, dict[str, Any]]] = {}
     varying_fields: dict[str, tuple[LeafPath, str, str]] = {}
     device_numbers = find_device_numbers(traces)
+
     for number, trace in enumerate(traces):
         suspects = {path for path, value, _ in trace.leaves if _may_separate(path, value)} | device_numbers
         if (rule := mapping.rule_for(trace.sample.topic)) and not rule.device.fields:
             # Without another identifier, a gateway or an address may be the sender itself.
             suspects |= {path for path, _, _ in trace.leaves if _SENDER_ADDRESS.fullmatch(format_path(path))}
+
         names = {path: format_path(path, any_index=True) for path, _, _ in trace.leaves}
         for row, around in _list_contexts(trace):
             series = (trace.sample.topic, row.device, row.name)
@@ -226,12 +254,14 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
                     first = first_context.get(field, value)
                 else:
                     continue
+
                 if first != value and field not in varying_fields:
                     text = (
                         f"{field} is {quote_value(first)} and {quote_value(value)} for the same reading {row.name} of "
                         f"{row.device}; does it tell different things apart?"
                     )
                     varying_fields[field] = (path, text, trace.sample.topic)
+
     for path, text, topic in [*varying_fields.values()][:_ANSWERED_FIELDS_MAX]:
         yield Finding(
             "question", text, _list_separations(mapping, path, topic), topic, format_path(path, any_index=True)
@@ -241,8 +271,9 @@ def _check_merges(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding
 def _list_separations(mapping: Mapping, path: LeafPath, topic: str) -> tuple[Keys, ...]:
     rule = mapping.rule_for(topic) or mapping.rules[0]
     prefix = f"{rule.prefix.text}." if rule.prefix else ""
-    return tuple(
-        answer
-        for field in list_field_names(path)
-        for answer in ({"device": f"{rule.device.text}-{{field:{field}}}"}, {"prefix": f"{prefix}{{field:{field}}}"})
-    )
+
+    answers = []
+    for field in list_field_names(path):
+        answers.append({"device": f"{rule.device.text}-{{field:{field}}}"})
+        answers.append({"prefix": f"{prefix}{{field:{field}}}"})
+    return tuple(answers)

@@ -47,7 +47,7 @@ class Draft:
 
 
 class _Family(NamedTuple):
-    """What the topics of one draft have in common."""
+    """The traits that the topics of one draft have in common."""
 
     format: str
     skeleton: tuple[str | None, ...]
@@ -66,6 +66,7 @@ def draft_mappings(by_topic: Map[str, list[Sample]], formats: Map[str, str], all
     guessed = {topic: _find_family(topic, samples, formats[topic]) for topic, samples in by_topic.items()}
     for topic, family in _align_siblings(guessed, by_topic).items():
         families[family].append(topic)
+
     drafts = []
     for family, topics in families.items():
         members = {*topics}
@@ -83,29 +84,34 @@ def _list_readings(topic: str, roles: LevelRoles, samples: Sequence[Sample]) -> 
     """Return the names of what the samples of one topic measure."""
     levels = topic.split("/")
     prefix = [levels[number] for number in roles.reading]
-    return {
-        ".".join([*prefix, format_path(path)])
-        for sample in samples
-        for path, value in list_leaves(sample.value)
-        if is_measured(path, value)
-    }
+
+    names = set()
+    for sample in samples:
+        for path, value in list_leaves(sample.value):
+            if is_measured(path, value):
+                names.add(".".join([*prefix, format_path(path)]))
+    return names
 
 
 def _align_siblings(families: Map[str, _Family], by_topic: Map[str, list[Sample]]) -> dict[str, _Family]:
     """Give the topics below a device to that device, unless their own levels are evidently other things."""
     readings = {topic: _list_readings(topic, families[topic].roles, samples) for topic, samples in by_topic.items()}
     repeated = find_repeated_things(readings)
-    parents = {
-        (*topic.split("/")[: family.roles.device[-1] + 1],): family.roles.device
-        for topic, family in families.items()
-        if family.roles.device and readings[topic] and rate_level(topic.split("/"), family.roles.device[-1])
-    }
+
+    parents = {}
+    for topic, family in families.items():
+        levels = tuple(topic.split("/"))
+        device_levels = family.roles.device
+        if device_levels and readings[topic] and rate_level(levels, device_levels[-1]):
+            parents[levels[: device_levels[-1] + 1]] = device_levels
+
     aligned = {**families}
     for topic, family in families.items():
-        levels = (*topic.split("/"),)
+        levels = tuple(topic.split("/"))
         last = max(family.roles.device, default=0)
         if family.device_in_topic or levels[: last + 1] in repeated or rate_level(levels, last) >= Likeness.NUMBERED:
             continue
+
         end = next((end for end in range(last, 0, -1) if levels[:end] in parents), 0)
         # In `bridge/kitchen/state`, the first level is a system that also reports on itself.
         if end > 1 or (end == 1 and (len(levels) == 2 or is_generic(levels[1]) or levels[-1] in ("unit", "units"))):
@@ -122,14 +128,17 @@ def _find_family(topic: str, samples: Sequence[Sample], payload_format: str) -> 
     )
     if payload_format == "influx":
         return _Family(payload_format, skeleton, guess_levels(levels, needs_reading=False), False)
+
     record_sets = find_record_sets(samples)
     layouts = [guess_layout(record_set) for record_set in record_sets]
     first = layouts[0]
     records = record_sets[0].records
     needs_reading = not record_sets[0].items and not first.names and _has_unnamed_value(first, record_sets[0])
+
     name = _find_repeated_level(topic, first, records)
     roles = guess_levels(levels, needs_reading=needs_reading, device_name=name)
     in_topic = any(levels[number].lower() == name for number in roles.device)
+
     shape = tuple(
         (record_set.items, layout.time.get("time"), layout.device, layout.value, bool(layout.value and layout.names))
         for record_set, layout in zip(record_sets, layouts, strict=True)
@@ -147,8 +156,8 @@ def _find_repeated_level(topic: str, layout: Layout, records: Sequence[Record]) 
     # A field that is called just `device` or `meter` may hold a model, so any other label is as good.
     if layout.device and not layout.is_device_vague:
         fields = [layout.device]
-    for field in fields:
-        names = {str(value).lower() for value in _list_values(field, records)} if field else set()
+    for field in filter(None, fields):
+        names = {str(value).lower() for value in _list_values(field, records)}
         if len(names) == 1 and names <= {*topic.lower().split("/")}:
             return names.pop()
     return ""
@@ -167,13 +176,15 @@ def _settle_roles(family: _Family, topics: Sequence[str]) -> LevelRoles:
     levels = topics[0].split("/")
     varying = {number for number in list_varying_levels(topics) if "=" not in levels[number]}
     reading = tuple(number for number in family.roles.reading if family.needs_reading or number in varying)
-    return LevelRoles(tuple(sorted({*family.roles.device, *(varying - {*reading})})), reading)
+    device = set(family.roles.device) | varying.difference(reading)
+    return LevelRoles(tuple(sorted(device)), reading)
 
 
 def _draft_tables(family: _Family, roles: LevelRoles, samples: list[Sample]) -> list[tuple[Keys, list[Finding]]]:
     levels = samples[0].topic.split("/")
     if family.format == "influx":
         return [_draft_line_protocol(levels, roles, samples)]
+
     record_sets = find_record_sets(samples)
     is_alone = len(record_sets) == 1
     tables = []
@@ -221,7 +232,7 @@ def _draft_boolean_values(samples: Sequence[Sample]) -> dict[str, int]:
 
 def _ask_about_doubtful_field(field: str, keys: Keys) -> Finding:
     """Return a question whose answer removes `field` from the names."""
-    placeholder = re.compile(rf"[-.]?{re.escape(_field(field))}")
+    placeholder = re.compile(rf"[-.]?{re.escape(_to_placeholder(field))}")
     answer = {}
     for key in ("device", "prefix", "reading"):
         if placeholder.search(keys[key]):
@@ -230,7 +241,7 @@ def _ask_about_doubtful_field(field: str, keys: Keys) -> Finding:
     return Finding("question", text, (answer,))
 
 
-def _field(field: str) -> str:
+def _to_placeholder(field: str) -> str:
     return f"{{field:{field}}}"
 
 
@@ -257,12 +268,12 @@ def _draft_device(
             str(record.get_value(field)).lower() in record.topic.lower().split("/") for record in records
         )
 
-    parts = [_field(field) for field in layout.device_parts if not repeats_topic(field)]
+    parts = [_to_placeholder(field) for field in layout.device_parts if not repeats_topic(field)]
     findings = []
     if all(is_hardware_id(record.key) for record in records):
         base = "{key}"
     elif layout.device and not (in_topic and (layout.is_device_vague or repeats_topic(layout.device))):
-        base = _field(layout.device)
+        base = _to_placeholder(layout.device)
         if from_topic and len({*_list_values(layout.device, records)}) == 1:
             other = {"device": "-".join([from_topic, *parts])}
             findings.append(Finding("assumed", f"the field {layout.device} names the device, not the topic", (other,)))
@@ -272,6 +283,7 @@ def _draft_device(
         is_number = any(isinstance(value, int) for value in _list_values(layout.device_parts[0], records))
         base = _name_after_topic(levels, roles) if is_number else ""
     device = "-".join(part for part in (base, *parts) if part)
+
     labels = [field for field in layout.unused_labels if not repeats_topic(field)]
     is_unnamed = not from_topic and "{field:" not in device and base != "{key}"
     # A level without a digit may be a kind of message, and then a textual `id` is more likely to be the device.
@@ -282,15 +294,16 @@ def _draft_device(
         chosen = labels
     elif is_vague:
         chosen = ids
+
     if chosen:
         findings.append(Finding("assumed", f"{chosen[0]} names a device", ({"device": device},)))
-        device += f"-{_field(chosen[0])}"
+        device += f"-{_to_placeholder(chosen[0])}"
         layout.device_parts.append(chosen[0])
     elif is_unnamed:
         text = "neither the topic nor a field names a device, so everything on the topic is taken for one device"
         findings.append(Finding("assumed", text))
     elif labels and not layout.device:
-        answers = tuple({"device": f"{device}-{_field(field)}"} for field in labels[:2])
+        answers = tuple({"device": f"{device}-{_to_placeholder(field)}"} for field in labels[:2])
         findings.append(Finding("assumed", f"each topic is one device, with a constant {list_some(labels)}", answers))
     return {"device": device}, findings
 
@@ -300,8 +313,11 @@ def _draft_names(
 ) -> Keys:
     records = record_set.records
     is_keyed = any(record.key and not is_hardware_id(record.key) for record in records)
-    names = [*(["{key}"] if is_keyed else []), *map(_field, layout.names)]
+    names = [_to_placeholder(name) for name in layout.names]
+    if is_keyed:
+        names.insert(0, "{key}")
     from_topic = format_levels(roles.reading, ".")
+
     steps = [step for step in record_set.items.split(".") if step not in ("", "*")]
     is_numbered = bool(layout.names) and str(records[0].get_value(layout.names[0])).isdecimal()
     is_plain = any(not isinstance(record.value, dict) for record in records)
@@ -310,9 +326,11 @@ def _draft_names(
         names.insert(0, list_name or re.sub(r".*[./]", "", layout.names[0]))
     elif list_name and not names and (is_plain or (layout.value and not is_alone)):
         names = [list_name]
+
     has_one_named_value = layout.value and (names or from_topic)
     if not (is_plain or has_one_named_value):
         return {"prefix": ".".join(part for part in (from_topic, *names) if part), "reading": "", "value": ""}
+
     last = len(levels) - 1
     default_name = "value" if last in roles.device else f"{{{last}}}"
     reading = ".".join(names) or from_topic or default_name
@@ -325,10 +343,12 @@ def _draft_line_protocol(levels: Sequence[str], roles: LevelRoles, samples: list
     points = [point for sample in samples for point in sample.value or ()]
     tag = next((tag for tag in _HOST_TAGS if all(tag in point["tags"] for point in points)), "")
     from_topic = format_levels(roles.device) or _name_after_topic(levels, roles)
-    measured = [
-        number
-        for number in roles.reading
-        if any(point["name"] != sample.topic.split("/")[number] for sample in samples for point in sample.value or ())
-    ]
+
+    measured: set[int] = set()
+    for sample in samples:
+        sample_levels = sample.topic.split("/")
+        for point in sample.value or ():
+            # A level that only repeats the measurement is in the name already.
+            measured.update(number for number in roles.reading if sample_levels[number] != point["name"])
     prefix = format_levels(measured, ".")
-    return {"device": _field(f"tags.{tag}") if tag else from_topic, "prefix": prefix}, []
+    return {"device": _to_placeholder(f"tags.{tag}") if tag else from_topic, "prefix": prefix}, []

@@ -147,14 +147,18 @@ def rank_device_field(path: LeafPath, value: Any) -> int | None:
     """Return how surely the field names a device, from 0 (surely) to 3 (a part of one), or None if it does not."""
     if not _can_name(value) or _is_about_network(path):
         return None
+
     name = _join_words(path)
     if re.match(r"(nsu?|[is])=|\S+#[is]=", str(value)):
         return None  # The NodeId of OPC UA names a variable.
     if name in ("id", "addr", "address", "uid") and is_hardware_id(value):
-        return 1
+        return 1  # It is as reliable as a field that is called `mac`.
+
     for rank, pattern in enumerate(_DEVICE_FIELDS):
         if pattern.fullmatch(name) or pattern.fullmatch(_join_words(path[:-1]) + name):
-            return None if rank == NOUN_RANK and is_number(value) else rank
+            if rank == NOUN_RANK and is_number(value):
+                return None  # A number in a field such as `meter` may be a measurement.
+            return rank
     return None
 
 
@@ -217,9 +221,10 @@ def is_bad_quality(path: LeafPath, value: Any) -> bool:
     name = _join_words(path)
     if isinstance(value, str) and is_annotation(path):
         return value.lower().startswith(("bad", "uncertain", "invalid"))
-    return (name in ("q", "quality") and not value) or (
-        name == "statuscode" and type(value) is int and value >= 1 << 30
-    )
+    if name in ("q", "quality"):
+        return not value
+    # In OPC UA, the two highest bits of a status code mean "uncertain" and "bad".
+    return name == "statuscode" and type(value) is int and value >= 1 << 30
 
 
 def is_reception(path: LeafPath) -> bool:
@@ -246,17 +251,21 @@ def is_encoded(path: LeafPath, value: Any) -> bool:
     """Return True for bytes, and for text that looks like bytes in hexadecimal or base64."""
     if not isinstance(value, str):
         return isinstance(value, bytes)
+
     is_payload = is_payload_field(path)
     if value.isdecimal():
         is_padded = value.startswith("0") and len(value) >= (4 if is_payload else 8)
         return len(value) % 2 == 0 and (is_padded or len(value) >= (10 if is_payload else 20))
+
     if _HEX.fullmatch(value):
         has_letter = re.search("[a-fx]", value, re.IGNORECASE) is not None
         return has_letter and len(value) >= (4 if is_payload else 8)
+
     if not _BASE64.fullmatch(value) or is_number(value):
         return False
     if re.search("frm|raw|base64|b64", _join_words(path)) and is_payload:
         return True
+
     # Words in camel case change from lower to upper case too, but rarely have two capitals or a digit in between.
     changes = len(re.findall(r"[a-z][A-Z0-9+/]|[A-Z0-9][A-Z+/]|[0-9][a-z]", value))
     is_mixed = not value.islower() and (not value.isupper() or "AA" in value) and changes * 4 >= len(value)

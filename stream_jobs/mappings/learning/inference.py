@@ -76,6 +76,7 @@ class _Topics:
         self.explicit: dict[str, list[Sample]] = {}
         self.presets: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         self._now_us = now_us
+
         payloads = defaultdict(list)
         for topic, payload in messages:
             payloads[topic].append(payload)
@@ -95,16 +96,21 @@ class _Topics:
         if min(map(len, payloads)) > PAYLOAD_BYTES_MAX:
             self.skip(topic, f"its payloads have more than {PAYLOAD_BYTES_MAX} bytes", is_doubt=True)
             return
+
         detected = detect_format(topic, payloads)
         if detected.format is None:
-            advice = f"; {describe_binary(topic, max(payloads, key=len))}" if "binary" in detected.problems[0] else ""
-            advice += "; a recording of binary payloads needs --hex" if advice else ""
-            self.skip(topic, detected.problems[0] + advice, is_doubt=True)
+            reason = detected.problems[0]
+            if "binary" in reason:
+                advice = describe_binary(topic, max(payloads, key=len))
+                reason += f"; {advice}; a recording of binary payloads needs --hex"
+            self.skip(topic, reason, is_doubt=True)
             return
+
         # A preset's system sends numbers as numbers, so its texts are not split.
         is_plain = detected.format == "text" and detect_preset(topic, [""]) is not None
         self.formats[topic] = "json" if is_plain else detected.format
         samples = [parse_sample(SampledMessage(topic, payload), self.formats[topic]) for payload in payloads]
+
         if not any(payloads) or (detected.format != "sparkplug" and not detected.values):
             self.skip(topic, "its payloads are empty", is_doubt=False)
         elif self._try_preset(topic, samples):
@@ -117,13 +123,17 @@ class _Topics:
     def _try_preset(self, topic: str, samples: list[Sample]) -> bool:
         """Return False if there is no preset for the topic, or if its preset would drop all of its numbers."""
         payload_format = self.formats[topic]
-        preset = None if payload_format == "influx" else detect_preset(topic, [each.value for each in samples])
+        if payload_format == "influx":
+            return False
+        preset = detect_preset(topic, [sample.value for sample in samples])
         if preset is None:
             return False
+
         mapping = parse_table(_to_preset_keys(*preset, payload_format))
         if payload_format == "sparkplug" or any(decode_samples(mapping, samples, self._now_us)[0]):
             self.presets[(*preset, payload_format)].add(topic)
             return True
+
         has_numbers = any(is_measured(*leaf) for sample in samples for leaf in list_leaves(sample.value))
         if has_numbers and not mapping.ignores(topic) and "/$" not in topic:
             return False
@@ -143,9 +153,9 @@ def _draft_presets(topics: _Topics, messages: Sequence[SampledMessage]) -> list[
     drafts = []
     for name, topic_filter, payload_format in [*topics.presets]:
         if payload_format == "json-in-string":  # It reads plain JSON too.
-            topics.presets[name, topic_filter, payload_format] |= topics.presets.pop(
-                (name, topic_filter, "json"), set()
-            )
+            json_topics = topics.presets.pop((name, topic_filter, "json"), set())
+            topics.presets[name, topic_filter, payload_format] |= json_topics
+
     for (name, topic_filter, payload_format), members in topics.presets.items():
         keys = _to_preset_keys(name, topic_filter, payload_format)
         mapping = parse_table(keys)
@@ -154,9 +164,11 @@ def _draft_presets(topics: _Topics, messages: Sequence[SampledMessage]) -> list[
             for topic in topics.all
             if topic not in members and topic not in topics.skipped and mapping.rule_for(topic)
         ]
+
         samples = [parse_sample(message, payload_format) for message in messages if message.topic in members]
         keys["rebirth"] = payload_format == "sparkplug"
-        drafts.append(Draft([keys], samples, [[Finding("assumed", _REBIRTH_NOTE)] if keys["rebirth"] else []]))
+        findings = [Finding("assumed", _REBIRTH_NOTE)] if keys["rebirth"] else []
+        drafts.append(Draft([keys], samples, [findings]))
     return drafts
 
 
@@ -164,10 +176,12 @@ def propose_mappings(messages: Sequence[SampledMessage], now_us: int | None = No
     """Propose mappings for the messages, as a settings file whose comments show what each topic becomes."""
     now_us = now_us or time.time_ns() // 1000
     topics = _Topics(messages, now_us)
+
     drafts: list[Draft] = []
     for draft in [*_draft_presets(topics, messages), *draft_mappings(topics.explicit, topics.formats, topics.all)]:
         try:
-            if sum(len(each.tables) for each in (*drafts, draft)) > MAPPINGS_MAX:
+            mapping_count = len(draft.tables) + sum(len(earlier.tables) for earlier in drafts)
+            if mapping_count > MAPPINGS_MAX:
                 raise SettingsError(f"a file has at most {MAPPINGS_MAX} mappings; learn the rest with --topic")
             correct_draft(draft, now_us)
             for table in draft.tables:
@@ -177,6 +191,7 @@ def propose_mappings(messages: Sequence[SampledMessage], now_us: int | None = No
                 topics.skip(topic, re.sub(r"^proposal:\d+: ", "", str(error)), is_doubt=True)
         else:
             drafts.append(draft)
+
     separate_topics(drafts, now_us)
     check_devices(drafts, topics.all, now_us)
     for draft in drafts:
@@ -189,13 +204,14 @@ def _format_proposal(drafts: Sequence[Draft], topics: _Topics, now_us: int) -> M
     doubts: list[list[str]] = []
     mapped: set[str] = set()
     names: set[str] = set()
+
     for draft in drafts:
         if not any(_preview_topics(table, draft.samples, now_us) for table in draft.tables):
-            reasons = [finding.text for each in draft.findings for finding in each if finding.kind in _DOUBTS]
-            reasons = reasons or [f"left out: {each.text}" for each in draft.findings[0] if each.kind == "left out"]
+            reason = _explain_missing_rows(draft)
             for topic in dict.fromkeys(sample.topic for sample in draft.samples):
-                topics.skip(topic, "; ".join(reasons) or "it has no values", is_doubt=True)
+                topics.skip(topic, reason, is_doubt=True)
             continue
+
         for table, findings in zip(draft.tables, draft.findings, strict=True):
             name = _choose_name(table, names)
             previews = _preview_topics(table, draft.samples, now_us)
@@ -207,20 +223,35 @@ def _format_proposal(drafts: Sequence[Draft], topics: _Topics, now_us: int) -> M
                 if finding.kind in _DOUBTS:
                     doubts.append([f"{name}: {described[0]}", *described[1:]])
             parts.append("\n".join([*map(format_comment, lines), format_table(name, table)]))
+
     skipped = sorted({*topics.all} - mapped)
     if skipped:
-        lines = [
-            f"  {topic}: {topics.skipped.get(topic, 'it gives no rows; see the remarks at its mapping')}"
-            for topic in skipped
-        ]
-        parts.append("\n".join(map(format_comment, ["skipped:", *lines])))
+        lines = ["skipped:"]
+        for topic in skipped:
+            reason = topics.skipped.get(topic, "it gives no rows; see the remarks at its mapping")
+            lines.append(f"  {topic}: {reason}")
+        parts.append("\n".join(map(format_comment, lines)))
     return MappingProposal("\n\n".join(parts) + "\n", len(mapped), len(skipped), (*doubts, *topics.doubts))
 
 
-def _choose_name(table: Keys, taken: set[str]) -> str:
+def _explain_missing_rows(draft: Draft) -> str:
+    reasons = []
+    for findings in draft.findings:
+        reasons += [finding.text for finding in findings if finding.kind in _DOUBTS]
+    if not reasons:
+        reasons = [f"left out: {finding.text}" for finding in draft.findings[0] if finding.kind == "left out"]
+    return "; ".join(reasons) or "it has no values"
+
+
+def _choose_name(table: Keys, used_names: set[str]) -> str:
     base = table.get("preset") or re.sub(r"[^A-Za-z0-9_]+", "-", table["topic"]).strip("-")[:40] or "all"
-    name = next(name for name in (base, *(f"{base}-{number}" for number in range(2, 99))) if name not in taken)
-    taken.add(name)
+
+    name = base
+    number = 1
+    while name in used_names:
+        number += 1
+        name = f"{base}-{number}"
+    used_names.add(name)
     return name
 
 
@@ -229,28 +260,40 @@ def _describe_finding(finding: Finding, table: Keys, samples: Sequence[Sample], 
     for answer in finding.answers:
         changes = ", ".join(format_key(key, value) if value else f"remove {key}" for key, value in answer.items())
         previews = _preview_topics(table | answer, samples, now_us)
-        lines.append(
-            f"  alternative: {changes}  ->  {previews.get(finding.topic) or next(iter(previews.values()), '')}"
-        )
+        preview = previews.get(finding.topic) or next(iter(previews.values()), "")
+        lines.append(f"  alternative: {changes}  ->  {preview}")
     return lines
 
 
 def _preview_topics(table: Keys, samples: Sequence[Sample], now_us: int) -> dict[str, str]:
     """Describe the last rows that the mapping makes of each topic."""
-    rows, _ = decode_samples(parse_table(table), samples, now_us)
-    last = {sample.topic: each for sample, each in zip(samples, rows, strict=True) if each}
+    rows_by_sample, _ = decode_samples(parse_table(table), samples, now_us)
+
+    last_rows = {}
     devices: dict[str, set[str]] = defaultdict(set)
-    for sample, each in zip(samples, rows, strict=True):
-        devices[sample.topic].update(row.device for row in each)
-    return {topic: _describe_rows(each, len(devices[topic])) for topic, each in last.items()}
+    for sample, rows in zip(samples, rows_by_sample, strict=True):
+        if rows:
+            last_rows[sample.topic] = rows
+            devices[sample.topic].update(row.device for row in rows)
+    return {topic: _describe_rows(rows, len(devices[topic])) for topic, rows in last_rows.items()}
+
+
+def _describe_reading(row: Row) -> str:
+    if isinstance(row.value, str):
+        return f"{row.name} = {row.value[:40]}"
+    return f"{row.name} = {row.value:g}"
 
 
 def _describe_rows(rows: Sequence[Row], devices: int) -> str:
     first = rows[0]
-    shown = [row for row in rows if row[:2] == first[:2]][:SHOWN_READINGS]
-    text = ", ".join(
-        f"{row.name} = {row.value[:40] if isinstance(row.value, str) else f'{row.value:g}'}" for row in shown
-    )
-    at = f" at {format_time(first.time_us)}" if first.time_us else ""
-    more = f", {len(rows) - len(shown)} more" if len(rows) > len(shown) else ""
-    return f"{first.device}{at}: {text}{more}" + (f" ({devices} devices)" if devices > 1 else "")
+    examples = [row for row in rows if row.device == first.device and row.time_us == first.time_us][:SHOWN_READINGS]
+
+    text = first.device
+    if first.time_us:
+        text += f" at {format_time(first.time_us)}"
+    text += ": " + ", ".join(map(_describe_reading, examples))
+    if len(rows) > len(examples):
+        text += f", {len(rows) - len(examples)} more"
+    if devices > 1:
+        text += f" ({devices} devices)"
+    return text

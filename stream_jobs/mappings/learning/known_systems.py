@@ -18,11 +18,8 @@ def _has_fields(value: object, *names: str) -> bool:
 
 
 def _detect_zigbee2mqtt(levels: Sequence[str], value: Any) -> str:
-    return (
-        f"{levels[0]}/#"
-        if levels[0] == "zigbee2mqtt" or (len(levels) > 1 and _has_fields(value, "linkquality"))
-        else ""
-    )
+    is_zigbee2mqtt = levels[0] == "zigbee2mqtt" or (len(levels) > 1 and _has_fields(value, "linkquality"))
+    return f"{levels[0]}/#" if is_zigbee2mqtt else ""
 
 
 def _detect_tasmota(levels: Sequence[str], _value: Any) -> str:
@@ -63,8 +60,13 @@ def _detect_by_payload(test: Callable[[Any], bool]) -> Callable[[Sequence[str], 
 
 
 def _is_telegraf(value: Any) -> bool:
-    metrics = value.get("metrics", value) if isinstance(value, dict) else None
-    return _has_fields(metrics[0] if isinstance(metrics, list) and metrics else metrics, "fields", "tags", "timestamp")
+    if not isinstance(value, dict):
+        return False
+
+    metric = value.get("metrics", value)
+    if isinstance(metric, list) and metric:
+        metric = metric[0]
+    return _has_fields(metric, "fields", "tags", "timestamp")
 
 
 def _detect_by_topic(topic: str, *fields: str) -> Callable[[Sequence[str], Any], str]:
@@ -114,5 +116,8 @@ The first match wins.
 def detect_preset(topic: str, values: Sequence[Any]) -> tuple[str, str] | None:
     """Return the preset for a topic with these payloads, and the filter to subscribe to."""
     levels = topic.split("/")
-    detections = ((name, detect(levels, value)) for value in values or [None] for name, detect in _DETECTORS.items())
-    return next(((name, topic_filter) for name, topic_filter in detections if topic_filter), None)
+    for value in values or [None]:
+        for name, detect in _DETECTORS.items():
+            if topic_filter := detect(levels, value):
+                return name, topic_filter
+    return None

@@ -90,14 +90,14 @@ class _Columns:
                 is_fixed = not indexes or len(path) == 1 or (indexes == [0] and is_reception(path))
                 if is_fixed and field and not re.search(r"[{}]", field):
                     self.fields.setdefault(field, (path, []))[1].append(value)
-        self.naming = {
-            field: (path, values[0])
-            for field, (path, values) in self.fields.items()
-            if len(values) == len(records)
-            and {*map(type, values)} <= {str, int}
-            and not (is_time(path, values[0]) or is_sequence_number(path, values[0]) or is_reception(path))
-        }
+
+        self.naming: dict[str, tuple[LeafPath, Any]] = {}
         """The fields that could be part of a name, each with its path and its first value."""
+        for field, (path, values) in self.fields.items():
+            if len(values) != len(records) or any(type(value) not in (str, int) for value in values):
+                continue  # A name needs text or an integer in every record.
+            if not (is_time(path, values[0]) or is_sequence_number(path, values[0]) or is_reception(path)):
+                self.naming[field] = (path, values[0])
 
     def name_of(self, field: str) -> str:
         return "".join(split_words(last_key(self.fields[field][0])))
@@ -107,24 +107,31 @@ def guess_layout(record_set: RecordSet) -> Layout:
     records = record_set.records
     columns = _Columns(records)
     layout = Layout(*choose_time(columns.fields, columns.own))
+
     measured = {field: leaf[0] for record in records for field, leaf in record.own.items() if is_measured(*leaf)}
     are_objects = all(isinstance(record.value, dict) for record in records)
     has_values = are_objects and any(is_value_field(path[:1]) for path in measured.values())
     is_keyed = any(record.key for record in records)
     in_list = bool(record_set.items) or len({record.message for record in records}) < len(records)
+
     if has_values and not is_keyed:
         layout.names = _choose_name_fields(columns)
     _choose_device_fields(layout, columns)
     _add_separating_fields(layout, columns, records, has_values=has_values)
-    labels = [field for field, leaf in columns.naming.items() if field not in layout.used_fields and is_label(*leaf)]
-    labels = [field for field in labels if not is_annotation(columns.naming[field][0])]
+
+    labels = []
+    for field, (path, value) in columns.naming.items():
+        if field not in layout.used_fields and is_label(path, value) and not is_annotation(path):
+            labels.append(field)
     own_labels = [field for field in labels if field in columns.own and not _is_counter(field, columns)]
-    if in_list and own_labels and not {*layout.used_fields} & {*columns.own} and not is_keyed:
+    uses_own_field = not set(layout.used_fields).isdisjoint(columns.own)
+    if in_list and own_labels and not uses_own_field and not is_keyed:
         # The samples may have one element where later messages have several.
         _use_field(layout, own_labels[0], columns, has_values=has_values)
     layout.unused_labels = [
         field for field in labels if field not in layout.used_fields and len({*columns.fields[field][1]}) == 1
     ]
+
     remaining = [field for field in measured if field not in layout.used_fields]
     if has_values and len(remaining) == 1:
         (field,) = remaining
@@ -135,21 +142,23 @@ def guess_layout(record_set: RecordSet) -> Layout:
 
 def _choose_name_fields(columns: _Columns) -> list[str]:
     """Return the fields that say what a field such as `value` measures."""
-    names = [
-        field
-        for pattern in _NAME_FIELDS
-        for field, (path, value) in columns.naming.items()
-        if pattern.fullmatch(columns.name_of(field))
-        and (isinstance(value, str) or is_label(path, value))
-        and rank_device_field(path, value) is None
-    ]
-    kinds = [
-        field
-        for field, (path, value) in columns.naming.items()
-        if _KIND_FIELD.fullmatch(columns.name_of(field))
-        and not is_value_field(path[:1])
-        and (is_label(path, value) or not (is_number(value) or _DATA_TYPE.fullmatch(str(value))))
-    ]
+    names = []
+    for pattern in _NAME_FIELDS:
+        for field, (path, value) in columns.naming.items():
+            if not pattern.fullmatch(columns.name_of(field)):
+                continue
+            names_device = rank_device_field(path, value) is not None
+            if not names_device and (isinstance(value, str) or is_label(path, value)):
+                names.append(field)
+
+    kinds = []
+    for field, (path, value) in columns.naming.items():
+        if not _KIND_FIELD.fullmatch(columns.name_of(field)) or is_value_field(path[:1]):
+            continue
+        may_be_data_type = is_number(value) or _DATA_TYPE.fullmatch(str(value))
+        if is_label(path, value) or not may_be_data_type:
+            kinds.append(field)
+
     if kinds:
         names = [field for field in names if columns.name_of(field) != "sensor"]
     own = [field for field in names if field in columns.own][:1] + [field for field in kinds if field in columns.own]
@@ -160,11 +169,15 @@ def _choose_name_fields(columns: _Columns) -> list[str]:
 
 
 def _choose_device_fields(layout: Layout, columns: _Columns) -> None:
-    ranked = sorted(
-        (field not in columns.own, rank, len(leaf[0]), "name" in columns.name_of(field), field)
-        for field, leaf in columns.naming.items()
-        if field not in layout.names and (rank := rank_device_field(*leaf)) is not None
-    )
+    ranked = []
+    for field, (path, value) in columns.naming.items():
+        rank = rank_device_field(path, value)
+        if rank is not None and field not in layout.names:
+            is_outer = field not in columns.own
+            is_display_name = "name" in columns.name_of(field)
+            ranked.append((is_outer, rank, len(path), is_display_name, field))
+    ranked.sort()
+
     for is_outer, rank, *_, field in ranked:
         values = columns.fields[field][1]
         # A short value such as 7 is unique only within its topic or gateway.
@@ -194,29 +207,35 @@ def _use_field(layout: Layout, field: str, columns: _Columns, *, has_values: boo
         layout.device_parts.append(field)
 
 
+def _may_separate(path: LeafPath, value: Any) -> bool:
+    """Return True for a label, and for text that has no other known role."""
+    if is_label(path, value):
+        return True
+    return isinstance(value, str) and not (is_measured(path, value) or is_state(path) or is_encoded(path, value))
+
+
 def _add_separating_fields(layout: Layout, columns: _Columns, records: Sequence[Record], *, has_values: bool) -> None:
     """Use each field that differs between records which would otherwise be one series, if it is a label."""
-    candidates = [
-        field
-        for field, (path, value) in columns.naming.items()
-        if is_label(path, value)
-        or (isinstance(value, str) and not (is_measured(path, value) or is_state(path) or is_encoded(path, value)))
-    ]
+    candidates = [field for field, leaf in columns.naming.items() if _may_separate(*leaf)]
     candidates.sort(key=lambda field: (is_annotation(columns.naming[field][0]), not is_label(*columns.naming[field])))
+
     time = layout.time.get("time", "")
     time_fields = re.findall(r"\{field:(.*?)\}", time) or [time]
     for field in candidates:
         if field in layout.used_fields or field in time_fields or len({*columns.fields[field][1]}) == 1:
             continue
+
         by_series = defaultdict(set)
         by_moment = defaultdict(set)
         for record in records:
             values = {name: value for name, (_, value) in (record.outer | record.own).items()}
             thing = (record.topic, record.key, *(values[name] for name in layout.used_fields))
             moment = (record.message, *(values.get(name) for name in time_fields))
-            for name in (name for name, leaf in record.own.items() if is_measured(*leaf)):
-                by_series[thing, name].add(values[field])
-                by_moment[thing, name, moment].add(values[field])
+            for name, leaf in record.own.items():
+                if is_measured(*leaf):
+                    by_series[thing, name].add(values[field])
+                    by_moment[thing, name, moment].add(values[field])
+
         if any(len(labels) > 1 for labels in by_moment.values()):
             _use_field(layout, field, columns, has_values=has_values)
         elif any(len(labels) > 1 for labels in by_series.values()) and _is_lasting_label(field, columns):

@@ -49,26 +49,31 @@ class MessageSample:
         if topic not in self._topics and len(self._topics) >= TOPICS_MAX:
             self.omissions[f"on more than {TOPICS_MAX} topics"] += 1
             return True
-        kept = self._topics.setdefault(topic, deque())
+
+        messages = self._topics.setdefault(topic, deque())
         has_room = self._count < _SPARE_MESSAGES and self._bytes < _SPARE_BYTES
         if topic.startswith("spBv1.0/"):
             # Sparkplug's aliases are valid only while no message is missing, so keep the first ones.
-            if not has_room and kept:
+            if not has_room and messages:
                 self.omissions["after the first ones of a Sparkplug topic"] += 1
                 return True
-        elif len(kept) >= (MESSAGES_PER_TOPIC_MAX if has_room else MESSAGES_PER_TOPIC_MIN):
-            kept.popleft()
+        elif len(messages) >= (MESSAGES_PER_TOPIC_MAX if has_room else MESSAGES_PER_TOPIC_MIN):
+            messages.popleft()
             self.omissions["before the newest ones of their topic"] += 1
+
         # One byte too many is enough for the message to be reported as too large.
-        kept.append((self._count, payload[: PAYLOAD_BYTES_MAX + 1]))
+        messages.append((self._count, payload[: PAYLOAD_BYTES_MAX + 1]))
         self._count += 1
         self._bytes += len(payload)
         return True
 
     def list_messages(self) -> list[SampledMessage]:
         """Return the messages in the order of their arrival."""
-        numbered = sorted((number, topic, payload) for topic, kept in self._topics.items() for number, payload in kept)
-        return [SampledMessage(topic, payload) for _, topic, payload in numbered]
+        by_arrival = {}
+        for topic, messages in self._topics.items():
+            for number, payload in messages:
+                by_arrival[number] = SampledMessage(topic, payload)
+        return [by_arrival[number] for number in sorted(by_arrival)]
 
 
 def sample_broker(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) -> MessageSample:
@@ -103,6 +108,7 @@ def sample_file(file: Path, *, is_hex: bool = False) -> MessageSample:
             data = opened.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise SettingsError(f"{file} cannot be read: {error.strerror}") from None
+
     sample = MessageSample()
     if len(data) > FILE_BYTES_MAX:
         data = data.rpartition(b"\n")[0]

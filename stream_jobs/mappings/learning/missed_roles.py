@@ -39,21 +39,26 @@ def check_stated_zone(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Fin
         times = [(path, value) for path, value, use in trace.leaves if use.is_time]
         if not (times and rule and rule.timezone == "UTC"):
             continue
-        field = format_path(times[0][0], any_index=True)
+
+        time_path, time_value = times[0]
+        field = format_path(time_path, any_index=True)
         if not all(has_no_zone(value) for _, value in times):
-            if "local" in field.lower() and str(times[0][1]).replace(".", "", 1).isdecimal():
+            if "local" in field.lower() and str(time_value).replace(".", "", 1).isdecimal():
                 yield Finding("warning", f"{field} is read as a count since 1970 UTC, but its name suggests local time")
             continue
+
         for path, value, _ in trace.leaves:
             if _ZONE_FIELD.fullmatch("".join(split_words(last_key(path)))) and not _UTC.fullmatch(str(value)):
                 answer: Keys = {"timezone": str(value)}
                 if _OFFSET.fullmatch(str(value)):
                     time = rule.time if rule.time_parts else f"{{field:{rule.time}}}"
-                    time_format = rule.time_format and f"{rule.time_format}%z"
+                    time_format = ""
+                    if rule.time_format:
+                        time_format = f"{rule.time_format}%z"
                     answer = {"time": f"{time}{{field:{format_path(path)}}}", "time_format": time_format}
                 text = f"{field} is read as UTC, but {format_path(path)} is {quote_value(value)}; set `timezone`?"
                 yield Finding("question", text, (answer,))
-                return
+                return  # One answer settles it for all messages.
 
 
 def check_times_in_names(traces: Sequence[Trace]) -> Iterator[Finding]:
@@ -66,10 +71,12 @@ def check_times_in_names(traces: Sequence[Trace]) -> Iterator[Finding]:
                 answer: Keys = {"items": format_path((*parent, "*"), any_index=True), "time": "{key}"}
                 yield _ask_about_time_in_name(key, answer)
                 return
+
         for level in trace.sample.topic.split("/"):
             if _is_time_in_name(level, names):
                 yield _ask_about_time_in_name(level)
                 return
+
         for path, value, use in trace.leaves:
             if use.is_name and _is_time_in_name(str(value), names):
                 yield _ask_about_time_in_name(f"{format_path(path, any_index=True)} = {value}")
@@ -118,6 +125,7 @@ def check_modifiers(traces: Sequence[Trace]) -> Iterator[Finding]:
                 shifts.append(format_path(path, any_index=True))
             elif _SCALE.fullmatch(name) and (not name.endswith("sf") or last_key(path).endswith("_SF")):
                 scales.append(format_path(path, any_index=True))
+
     if shifts:
         yield Finding("warning", f"{list_some(shifts)} may shift the time of the values beside it, but is not applied")
     if scales:
@@ -132,12 +140,13 @@ def find_device_numbers(traces: Sequence[Trace]) -> set[LeafPath]:
         for path, value, use in trace.leaves:
             if path and use.stored_in and re.fullmatch(r"\d{1,15}", str(value)):
                 numbers[trace.sample.topic, trace.rows[use.stored_in[0]].device, path].append((int(value), trace))
+
     # The readings of different things separate each other too, but have more values than the things' numbers.
     suspects: dict[str, LeafPath] = {}
-    for (topic, _, path), occurrences in sorted(
-        numbers.items(), key=lambda entry: len({number for number, _ in entry[1]})
-    ):
-        is_varied = len({number for number, _ in occurrences}) > 1
+    value_counts = {key: len({number for number, _ in occurrences}) for key, occurrences in numbers.items()}
+    for key, occurrences in sorted(numbers.items(), key=lambda entry: value_counts[entry[0]]):
+        topic, _, path = key
+        is_varied = value_counts[key] > 1
         if is_varied and (last_key(path).lower() in _THING_WORDS or _separates_series(path, occurrences)):
             suspects.setdefault(topic, path)
     return {*suspects.values()}
@@ -147,13 +156,17 @@ def _separates_series(path: LeafPath, occurrences: Sequence[tuple[int, Trace]]) 
     """Return True if the field returns to an earlier value, and another reading jumps back and forth with it."""
     runs = [number for number, _ in itertools.groupby(number for number, _ in occurrences)]
     is_known = is_state(path) or is_radio_detail(path) or ends_with_quantity(last_key(path))
-    if is_known or len(runs) == len({*runs}) or {*runs} == {0, 1}:
+    never_returns = len(runs) == len(set(runs))
+    is_switch = set(runs) == {0, 1}
+    if is_known or never_returns or is_switch:
         return False
+
     readings: dict[LeafPath, dict[int, list[float]]] = defaultdict(lambda: defaultdict(list))
     for number, trace in occurrences:
         for other, _, use in trace.leaves:
             if other != path and use.stored_in and type(value := trace.rows[use.stored_in[0]].value) is float:
                 readings[other][number].append(value)
+
     for groups in readings.values():
         values = [*itertools.chain(*groups.values())]
         noise = max(*(max(group) - min(group) for group in groups.values()), _NOISE * max(map(abs, values)))

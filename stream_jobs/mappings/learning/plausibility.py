@@ -77,13 +77,17 @@ def check_times(
     if far_us := [time_us for time_us in times_us if not -_PAST_MAX_US < time_us - now_us < _FUTURE_MAX_US]:
         text = f"a row has the time {format_time(far_us[0])}; is the clock wrong, or does it count from another start?"
         findings["far"] = Finding("question", text, ({"time": "", "time_format": ""},))
+
     for trace in traces:
         rule = mapping.rule_for(trace.sample.topic)
         if nested := _check_nested_time(trace):
             findings.setdefault("nested", nested)
-        for path, value, use in trace.leaves if rule and trace.rows else ():
+        if rule is None or not trace.rows:
+            continue
+
+        for path, value, use in trace.leaves:
             field = format_path(path, any_index=True)
-            if use.is_time and has_no_zone(value) and rule and rule.timezone == "UTC" and "utc" not in field.lower():
+            if use.is_time and has_no_zone(value) and rule.timezone == "UTC" and "utc" not in field.lower():
                 text = (
                     f'{field} has no zone and is read as UTC; for local time, add timezone = "Europe/Vienna" or yours'
                 )
@@ -91,6 +95,7 @@ def check_times(
             is_unused = path and not (use.is_time or use.is_name or path in taken or is_other_moment(path))
             if is_unused and field not in findings and (finding := _check_unused_time(trace, path, value, now_us)):
                 findings[field] = finding
+
     if any(finding.subject and finding.answers for finding in findings.values()):
         findings.pop("nested", None)  # The question about the other time covers it.
     untimed = sum(any(row.time_us is None for row in sample_rows) for sample_rows in rows)
@@ -105,6 +110,7 @@ def _check_nested_time(trace: Trace) -> Finding | None:
     times = [path for path, _, use in trace.leaves if use.is_time]
     if len({path[:-1] for path in times}) != 1 or any(isinstance(step, int) for step in times[0]):
         return None
+
     parent = times[0][:-1]
     outside = [
         format_path(path)
@@ -113,8 +119,11 @@ def _check_nested_time(trace: Trace) -> Finding | None:
     ]
     if not outside or _ENVELOPE.search(last_key(parent)):
         return None
-    others = [leaf[:2] for leaf in trace.leaves if is_time(*leaf[:2]) and not leaf[2].is_time]
-    answers = [answer for leaf in others for answer in _list_time_answers(*leaf)]
+
+    answers: list[Keys] = []
+    for path, value, use in trace.leaves:
+        if is_time(path, value) and not use.is_time:
+            answers += _list_time_answers(path, value)
     text = (
         f"{format_path(times[0])} also dates {list_some(outside)}, outside {format_path(parent)}; is that their time?"
     )
@@ -122,38 +131,54 @@ def _check_nested_time(trace: Trace) -> Finding | None:
 
 
 def _check_unused_time(trace: Trace, path: LeafPath, value: object, now_us: int) -> Finding | None:
-    field = format_path(path, any_index=True)
-    topic = trace.sample.topic
     if any(row.time_us is None for row in trace.rows):
-        is_recent = -_RECENT_US < (parse_time_us(value, "UTC") or 0) - now_us < _FUTURE_MAX_US
-        is_id = is_identifier(path, value) or is_sequence_number(path, value) or is_label(path, value)
-        if is_time(path, value) or (is_recent and not is_id) or (suggests_time(path) and not isinstance(value, bool)):
-            text = f"the rows get the time of receipt, but {field} is {quote_value(value)}"
-            if (
-                isinstance(path[-1], int)
-                and sum(leaf[0][:-1] == path[:-1] and is_time(*leaf[:2]) for leaf in trace.leaves) > 1
-            ):
-                text = (
-                    f"the rows get the time of receipt, because a mapping cannot pair the times in {field} with values"
-                )
-                return Finding("warning", f"{text}; have the sender publish an object for each time")
-            answers = _list_time_answers(path, value)
-            ending = "; is that their time?" if answers else ", which cannot be read as a time since 2000"
-            return Finding("question", text + ending, answers, topic, field)
-    elif is_reception(path) or "settings" in path:
+        return _check_missed_time(trace, path, value, now_us)
+    if is_reception(path) or "settings" in path:
         return None  # A LoRaWAN gateway's `timestamp` is a counter.
-    elif is_time(path, value) and (formats := list_time_formats(value)):
-        other_us = parse_formatted_time_us(value, formats[0], "UTC") or 0
-        gap_us = min(abs(other_us - (row.time_us or 0)) for row in trace.rows)
-        is_zoned = any(use.is_time and not has_no_zone(used) for _, used, use in trace.leaves)
-        if is_zoned == has_no_zone(value) and gap_us < _DAY_US:
-            # A local time beside a universal one may be the same moment.
-            gap_us = min(gap_us % _ZONE_STEP_US, -gap_us % _ZONE_STEP_US)
-        is_date = has_no_zone(value) and ":" not in str(value) and gap_us < _DAY_US
-        if gap_us > _SAME_TIME_US and not is_date:
-            text = f"the rows are at {format_time(trace.rows[0].time_us or 0)}, but {field} is {format_time(other_us)}"
-            return Finding("question", f"{text}; is that their time?", _list_time_answers(path, value), topic, field)
-    return None
+    return _check_rival_time(trace, path, value)
+
+
+def _check_missed_time(trace: Trace, path: LeafPath, value: object, now_us: int) -> Finding | None:
+    """Report a value that may be the time of rows which get the time of receipt."""
+    is_recent = -_RECENT_US < (parse_time_us(value, "UTC") or 0) - now_us < _FUTURE_MAX_US
+    is_id = is_identifier(path, value) or is_sequence_number(path, value) or is_label(path, value)
+    has_time_name = suggests_time(path) and not isinstance(value, bool)
+    if not (is_time(path, value) or (is_recent and not is_id) or has_time_name):
+        return None
+
+    field = format_path(path, any_index=True)
+    if isinstance(path[-1], int):
+        times_in_list = sum(other[:-1] == path[:-1] and is_time(other, element) for other, element, _ in trace.leaves)
+        if times_in_list > 1:
+            text = f"the rows get the time of receipt, because a mapping cannot pair the times in {field} with values"
+            return Finding("warning", f"{text}; have the sender publish an object for each time")
+
+    answers = _list_time_answers(path, value)
+    text = f"the rows get the time of receipt, but {field} is {quote_value(value)}"
+    ending = "; is that their time?" if answers else ", which cannot be read as a time since 2000"
+    return Finding("question", text + ending, answers, trace.sample.topic, field)
+
+
+def _check_rival_time(trace: Trace, path: LeafPath, value: object) -> Finding | None:
+    """Ask about a time that differs from the one which the rows have."""
+    if not is_time(path, value) or not (formats := list_time_formats(value)):
+        return None
+
+    other_us = parse_formatted_time_us(value, formats[0], "UTC") or 0
+    gap_us = min(abs(other_us - (row.time_us or 0)) for row in trace.rows)
+    is_zoned = any(use.is_time and not has_no_zone(used) for _, used, use in trace.leaves)
+    if is_zoned == has_no_zone(value) and gap_us < _DAY_US:
+        # A local time beside a universal one may be the same moment.
+        gap_us = min(gap_us % _ZONE_STEP_US, -gap_us % _ZONE_STEP_US)
+    is_same_date = has_no_zone(value) and ":" not in str(value) and gap_us < _DAY_US
+    if gap_us <= _SAME_TIME_US or is_same_date:
+        return None
+
+    field = format_path(path, any_index=True)
+    text = f"the rows are at {format_time(trace.rows[0].time_us or 0)}, but {field} is {format_time(other_us)}"
+    return Finding(
+        "question", f"{text}; is that their time?", _list_time_answers(path, value), trace.sample.topic, field
+    )
 
 
 def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
@@ -161,24 +186,25 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
     texts: dict[str, list[str]] = defaultdict(list)
     units: dict[tuple[str, str], set[str]] = defaultdict(set)
     positional: dict[str, bool] = {}
+
     for trace in traces:
         for path, value, use in trace.leaves:
-            for row in (trace.rows[number] for number in use.stored_in):
+            for number in use.stored_in:
+                row = trace.rows[number]
                 if unit := find_unit(value):
                     units[row.device, row.name].add(unit)
                 if isinstance(row.value, str) and _hides_numbers(path, row.value):
                     texts[row.name].append(row.value)
-                if (
-                    is_number(value)
-                    and len(path) == 1
-                    and trace.sample.payload[:1] not in b"{["
-                    and str(path[0]).isdecimal()
-                ):
+
+                is_position = len(path) == 1 and str(path[0]).isdecimal()
+                is_json = trace.sample.payload[:1] in b"{["
+                if is_position and not is_json and is_number(value):
                     positional.setdefault("the text", False)
                 if is_number(value) and (list_path := _find_positional_list(path, row.name)) is not None:
                     field = format_path(list_path, any_index=True) or "the payload"
                     if field not in positional:
                         positional[field] = _may_be_labelled(trace, list_path)
+
     if texts:
         example = quote_value(next(iter(texts.values()))[0])
         remedy = "have the sender publish JSON or one number on each topic, or split the text in SQL"
@@ -186,6 +212,7 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
     if mixed := {name: reading_units for (_, name), reading_units in units.items() if len(reading_units) > 1}:
         example = " and ".join(sorted(next(iter(mixed.values()))))
         yield Finding("warning", f"the unit of {list_some(mixed)} changes, as between {example}")
+
     for field, is_doubtful in positional.items():
         text = f"the values in {field} are named by their position"
         if is_doubtful:
@@ -198,13 +225,17 @@ def _hides_numbers(path: LeafPath, text: str) -> bool:
     if is_encoded(path, text) or find_unit(text) or (_HEX_NUMBER.fullmatch(text) and not is_label(path, text)):
         return True
     if is_label(path, text) or is_time(path, text) or _FREE_TEXT.search(last_key(path)):
-        return False
+        return False  # Digits are expected in these texts.
     if _JOINED_NUMBERS.fullmatch(text):
-        return True
+        return True  # An example is `T21.5H40`.
     if len(_SEPARATED_NUMBER.findall(text)) > 1 and not _NOT_A_LIST.fullmatch(text):
-        return True
+        return True  # An example is `21.5;40`.
+
     numbers = _NUMBER_IN_TEXT.findall(text)
-    return len(numbers) > 1 or (bool(numbers) and (not path or bool(re.search(r"^[-+<>]?\d+[., ]|[=:{\[]", text))))
+    if len(numbers) == 1:
+        # A single number counts in a plain payload, at the start of the text, or in text with a structure.
+        return not path or re.search(r"^[-+<>]?\d+[., ]|[=:{\[]", text) is not None
+    return len(numbers) > 1
 
 
 def _find_positional_list(path: LeafPath, name: str) -> LeafPath | None:
@@ -223,8 +254,7 @@ def _may_be_labelled(trace: Trace, list_path: LeafPath) -> bool:
         is_text = isinstance(value, str) and not is_number(value)
         if (is_sibling or (is_text and isinstance(path[-1], int))) and not (use.is_time or use.is_name):
             in_list |= isinstance(path[-1], int)
-            if (in_list and (is_text or is_time(path, value) or is_label(path, value))) or _SERIES_HINT.search(
-                last_key(path)
-            ):
+            may_label_element = in_list and (is_text or is_time(path, value) or is_label(path, value))
+            if may_label_element or _SERIES_HINT.search(last_key(path)):
                 return True
     return False

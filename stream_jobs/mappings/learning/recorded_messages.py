@@ -57,6 +57,7 @@ def parse_recorded_message(lines: list[bytes], index: int, place: str, *, is_hex
         topic, payload = _split_line(line)
         continued = _count_continued_lines(payload, lines, index + 1)
         payload = b"\n".join([payload, *lines[index + 1 : index + 1 + continued]])
+
     if payload == b"(null)":  # how mosquitto_sub prints an empty payload
         payload = b""
     if is_hex:
@@ -79,9 +80,9 @@ def _split_line(line: bytes) -> tuple[bytes, bytes]:
     if b" " not in payload or _LINE_PROTOCOL.fullmatch(payload):
         return topic, payload
     if (match := _DOCUMENT.fullmatch(line)) and (_is_json(match[2]) or match[2].strip() in (b"{", b"[")):
-        return match[1], match[2]
+        return match[1], match[2]  # The topic ends where the JSON begins.
     if len(line) < 1000 and (match := _LEVEL_AFTER_SPACE.fullmatch(line)):
-        return match[1], match[2]
+        return match[1], match[2]  # A slash after a space shows that the topic continues.
     # In `home/Guest room 21.5`, the words before the number are taken for the end of the topic.
     if match := re.fullmatch(rb"(\S+(?: [^\W\d]\w*)+) ([-+]?[\d.]+|true|false|ON|OFF)", line):
         return match[1], match[2]
@@ -102,7 +103,9 @@ def _count_continued_lines(payload: bytes, lines: list[bytes], start: int) -> in
     if payload.startswith((b"{", b"[")) and not _is_json(payload):
         rest = [*takewhile(_JSON_LINE.match, following)]
         return len(rest) if _is_json(b"\n".join([payload, *rest])) else 0
-    return len([*takewhile(_is_bare_point, following)]) if _LINE_PROTOCOL.fullmatch(payload) else 0
+    if _LINE_PROTOCOL.fullmatch(payload):
+        return len([*takewhile(_is_bare_point, following)])
+    return 0
 
 
 def _is_bare_point(line: bytes) -> bool:

@@ -61,6 +61,7 @@ def find_record_sets(samples: Sequence[Sample]) -> list[RecordSet]:
         is_list |= is_split
         values = sample.value if is_split else [sample.value]
         records += [Record(sample.topic, number, value, "", {}, {}) for value in values if value is not None]
+
     all_sets = [*_descend("", "*" if is_list else "", records, 0)]
     narrowed_sets = [_keep_measured_records(record_set) for record_set in all_sets]
     measured_sets = [record_set for record_set in narrowed_sets if record_set.records]
@@ -75,6 +76,7 @@ def _join_batches(sets: list[RecordSet]) -> list[RecordSet]:
     """Return one set for a topic that sends the same records singly in some messages and as a list in others."""
     if len(sets) != 2 or sets[0].items or sets[1].items != f"{sets[0].nested[0]}.*":
         return sets
+
     single, batched = (record_set.records for record_set in sets)
     is_apart = not {record.message for record in single} & {record.message for record in batched}
     if is_apart and not batched[0].key and batched[0].own.keys() <= single[0].own.keys():
@@ -94,11 +96,13 @@ def _descend(items: str, base: str, records: list[Record], depth: int) -> Iterat
             for pattern, paths in _find_collections(record.value, ()):
                 collections[pattern].update(paths)
     nested = {path for paths in collections.values() for path in paths}
+
     for record in records:
         for path, value in list_leaves(record.value):
             if not any(path[:length] in nested for length in range(len(path))):
                 record.own[format_path(path)] = (path, value)
     yield RecordSet(items, records, sorted(map(format_path, nested)))
+
     for pattern in collections:
         path_text = f"{base}.{pattern}" if base else pattern
         yield from _descend(path_text, path_text, _split_records(records, pattern), depth + 1)
@@ -107,6 +111,7 @@ def _descend(items: str, base: str, records: list[Record], depth: int) -> Iterat
 def _split_records(parents: list[Record], pattern: str) -> list[Record]:
     pairs = [(parent, item) for parent in parents for item in split_items(parent.value, pattern)]
     shadowing = {key for _, item in pairs if isinstance(item.value, dict) for key in item.value}
+
     records = []
     for parent, item in pairs:
         outer = {}
@@ -126,6 +131,7 @@ def _find_collections(value: Any, path: LeafPath) -> Iterator[tuple[str, list[Le
     """Yield the `items` pattern of each collection of records in `value`, with the paths that it covers."""
     if len(path) > 2 * _NESTING_MAX or is_reception(path):
         return
+
     pattern = format_path((*path, "*"))
     if _is_record_list(value):
         yield pattern, [path]
@@ -133,7 +139,10 @@ def _find_collections(value: Any, path: LeafPath) -> Iterator[tuple[str, list[Le
         children = {key: child for key, child in value.items() if isinstance(child, (dict, list)) and child}
         if _is_keyed(children):
             has_only_records = bool(path) and len(children) == len(value)
-            yield pattern, [path] if has_only_records else [(*path, key) for key in children]
+            if has_only_records:
+                yield pattern, [path]
+            else:
+                yield pattern, [(*path, key) for key in children]
             return
         for key, child in children.items():
             if key and not re.search(r"[.*]", key):
@@ -142,8 +151,9 @@ def _find_collections(value: Any, path: LeafPath) -> Iterator[tuple[str, list[Le
 
 def _is_timed(value: Any) -> bool:
     """Return True if the value is a record with its own time."""
-    leaves = [leaf for leaf in list_leaves(value) if len(leaf[0]) == 1]
-    return any(is_time(*leaf) for leaf in leaves) and any(is_measured(*leaf) for leaf in list_leaves(value))
+    leaves = list(list_leaves(value))
+    has_own_time = any(len(path) == 1 and is_time(path, leaf) for path, leaf in leaves)
+    return has_own_time and any(is_measured(*leaf) for leaf in leaves)
 
 
 def _is_record_list(value: Any) -> bool:
@@ -152,6 +162,7 @@ def _is_record_list(value: Any) -> bool:
         return all(map(_is_timed, value))
     if not _is_list_of(value, dict):
         return False
+
     leaves = [leaf for element in value for leaf in list_leaves(element)]
     has_values = any(is_measured(*leaf) or is_encoded(*leaf) for leaf in leaves)
     return has_values and any(_can_identify_record(*leaf) for leaf in leaves)
@@ -167,14 +178,16 @@ def _is_keyed(children: dict[str, Any]) -> bool:
     """Return True if the members of an object are records of one kind, whose keys are devices or names."""
     members = [*children.values()]
     if not members or any(is_value_field((key,)) and len(key) > 1 for key in children):
-        return False
+        return False  # A key such as `value` is a field of one record.
     if all(map(is_hardware_id, children)):
         return True
+
     if all(isinstance(member, dict) for member in members):
         has_values = all(any(is_value_field((key,)) for key in member) for member in members)
         timed = sum(map(_is_timed, members))
         time_keys = {key for member in members for key, value in member.items() if is_time((key,), value)}
         return (has_values and timed > 0) or (timed == len(members) > 1 and len(time_keys) == 1)
+
     if len(members) > 1 and all(isinstance(member, list) and all(map(_is_timed, member)) for member in members):
         records = [record for member in members for record in member]
         shapes = {frozenset(record) if isinstance(record, dict) else len(record) for record in records}

@@ -55,4 +55,7 @@ def format_path(path: LeafPath, *, any_index: bool = False) -> str:
 def list_some(texts: Iterable[object], count: int = 3) -> str:
     """Join the first few distinct texts, and say how many more there are."""
     distinct = [*dict.fromkeys(map(str, texts))]
-    return ", ".join(distinct[:count]) + (f" and {len(distinct) - count} more" if len(distinct) > count else "")
+    text = ", ".join(distinct[:count])
+    if len(distinct) > count:
+        text += f" and {len(distinct) - count} more"
+    return text

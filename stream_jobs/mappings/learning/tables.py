@@ -14,13 +14,11 @@ __all__ = ["format_comment", "format_key", "format_table", "format_toml_string",
 
 def format_toml_string(text: str) -> str:
     """Quote `text` as a TOML string, escaping control characters so that it is safe to print to a terminal."""
-    return (
-        '"'
-        + "".join(
-            _escape(character) if character in '"\\' or not character.isprintable() else character for character in text
-        )
-        + '"'
-    )
+    characters = []
+    for character in text:
+        needs_escape = character in '"\\' or not character.isprintable()
+        characters.append(_escape(character) if needs_escape else character)
+    return '"' + "".join(characters) + '"'
 
 
 def _escape(character: str) -> str:

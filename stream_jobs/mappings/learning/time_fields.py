@@ -100,8 +100,11 @@ def list_time_formats(value: Any) -> list[str]:
     elif match := _DATE_AND_CLOCK.fullmatch(text):
         weekday = "%a" + match["weekday"][3:] if match["weekday"] else ""
         formats = [weekday + date + _format_clock(match) for date in _list_date_formats(match["date"], match["mark"])]
+    elif re.match(r"[A-Z][a-z]{2}.* \d\d:\d\d", text):
+        formats = [*_WORDY_FORMATS]
     else:
-        formats = [*_WORDY_FORMATS] if re.match(r"[A-Z][a-z]{2}.* \d\d:\d\d", text) else []
+        return []
+
     return [candidate for candidate in formats if parse_formatted_time_us(value, candidate, "UTC") is not None]
 
 
@@ -111,6 +114,7 @@ def _list_date_formats(date: str, mark: str) -> list[str]:
     year = "%Y" if len(last) == 4 else "%y"
     if len(first) == 4:
         return [mark.join(("%Y", month, "%d"))]
+
     orders = [("%d", month, year)]
     if month == "%m" and mark != ".":
         orders.append(("%m", "%d", year))
@@ -139,8 +143,9 @@ def is_time(path: LeafPath, value: Any) -> bool:
         is_version = value.count(".") == 2 and ":" not in value and not _has_time_word(path)
         is_version &= re.fullmatch(r"\d\d\.\d\d\.20\d\d", value) is None
         return has_date and not is_version and bool(list_time_formats(value) or _LOOKS_LIKE_TIME.fullmatch(value))
+
     if isinstance(value, bool) or not isinstance(value, (str, int, float)) or len(str(value)) < 9:
-        return False
+        return False  # A time since 2000 has at least nine digits.
     is_suggested = _has_time_word(path) or path[-1:] in ((0,), ("0",)) or is_origin_time(path, value)
     return is_suggested and bool(list_time_formats(value))
 
@@ -149,7 +154,7 @@ def has_no_zone(value: Any) -> bool:
     """Return True for a time whose meaning depends on the mapping's `timezone`."""
     text = str(value).strip()
     if re.fullmatch(r"20\d{12}", text):
-        return True
+        return True  # These digits are a date and a time of day, not a count since 1970.
     if not re.search(r"\d[:/T -]\d", text) or _ZONE.search(text):
         return False
     try:
@@ -168,6 +173,7 @@ def choose_time(fields: Map[str, tuple[LeafPath, Sequence[Any]]], own: Sequence[
         times = [value for value in values if is_time(path, value)]
         if not times or is_other_moment(path):
             continue
+
         time, times = _add_clock(field, times, fields)
         if formats := _find_common_formats(times):
             rank = _TimeRank(
@@ -180,9 +186,11 @@ def choose_time(fields: Map[str, tuple[LeafPath, Sequence[Any]]], own: Sequence[
                 depth=len(path),
             )
             candidates.append((rank, time, formats, times[0]))
+
     if not candidates:
         return _join_date_parts(fields), []
     rank, time, formats, example = min(candidates, key=lambda candidate: candidate[0])
+
     findings = []
     if len(formats) > 1:
         text = f"the date in {example!r} can be read in several orders; is {formats[0]} right?"

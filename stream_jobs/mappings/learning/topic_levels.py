@@ -57,7 +57,7 @@ _MODEL = re.compile(
 
 
 class Likeness(enum.IntEnum):
-    """How much a level looks like the name of a device."""
+    """The degree to which a level looks like the name of a device."""
 
     NONE = 0
     WORD = 1
@@ -104,7 +104,9 @@ def rate_level(levels: Sequence[str], number: int) -> Likeness:
     if _PART.fullmatch(level):
         # The number in `cars/1` names a thing, and the one in `meter7/1` a part.
         return Likeness.NUMBERED if level.isdecimal() and re.fullmatch(r"\D+s", before) else Likeness.NONE
-    return Likeness.NUMBERED if re.search(r"\d", level) else Likeness.WORD
+    if re.search(r"\d", level):
+        return Likeness.NUMBERED
+    return Likeness.WORD
 
 
 def find_repeated_things(readings: Map[str, set[str]]) -> set[tuple[str, ...]]:
@@ -115,12 +117,15 @@ def find_repeated_things(readings: Map[str, set[str]]) -> set[tuple[str, ...]]:
         for number, level in enumerate(levels):
             if names and not is_generic(level) and not ends_with_quantity(level):
                 siblings[levels[:number], levels[number + 1 :]].append((levels[: number + 1], names))
-    return {
-        start
-        for group in siblings.values()
-        for start, names in group
-        if any(other != start and 2 * len(names & more) >= len(names | more) for other, more in group)
-    }
+
+    repeated = set()
+    for group in siblings.values():
+        for start, names in group:
+            for other_start, other_names in group:
+                if other_start != start and 2 * len(names & other_names) >= len(names | other_names):
+                    repeated.add(start)
+                    break
+    return repeated
 
 
 def _can_name_thing(level: str) -> bool:
@@ -143,11 +148,13 @@ def guess_levels(levels: Sequence[str], *, needs_reading: bool, device_name: str
     certain = [number for number in specific if levels[number].lower() == device_name.lower()]
     if not certain:
         certain = [number for number in specific if _is_unique_name(levels, number)]
+
     quantities = [number for number in specific if _is_quantity(levels[number])]
     if needs_reading and names and names[-1] == specific[-1] and names[-1] not in certain and len(specific) > 1:
         is_numbered_thing = names[-1] < len(levels) - 1 and re.search(r"\d", levels[names[-1]])
         if (len(names) > 1 or not quantities) and not is_numbered_thing:
             names.pop()  # The payload does not say what is measured, so the last name does.
+
     device = _choose_device_levels(levels, specific, names, certain)
     last = device[-1] if device else -1
     reading = [number for number in specific if number > last and not _COLLECTION.fullmatch(levels[number])]
@@ -169,6 +176,7 @@ def _choose_device_levels(
             chosen.append(chosen[-1] + 1)
     else:
         chosen = [number for number in specific if _PART.fullmatch(levels[number])][:1]
+
     if chosen and chosen[0] and _PART.fullmatch(levels[chosen[0]]):
         chosen.insert(0, chosen[0] - 1)
     return tuple(chosen)
@@ -196,16 +204,19 @@ def build_filters(topics: Sequence[str], roles: LevelRoles, others: Sequence[str
     foreign = [topic for topic in others if topic_matches(common, topic)]
     if not foreign:
         return [({"topic": common}, [*topics])]
+
     by_filter = defaultdict(list)
     for topic in topics:
         narrow = _build_filter([topic], roles.device)
         matches_foreign = any(topic_matches(narrow, other) for other in foreign)
         by_filter[topic if matches_foreign else narrow].append(topic)
+
     ignored: dict[str, None] = {}
     for other in foreign:
         wide = _build_filter([other], roles.device)
         matches_own = any(topic_matches(wide, topic) for topic in topics)
         ignored[other if matches_own else wide] = None
+
     # Choose the shorter form: one mapping with exceptions, or one mapping for each narrow filter.
     if len(ignored) < len(by_filter):
         return [({"topic": common, "ignore_topics": [*ignored]}, [*topics])]

@@ -33,7 +33,7 @@ class Row(NamedTuple):
 
 
 class Use(NamedTuple):
-    """What depends on one value of a payload."""
+    """The parts of the rows that depend on one value of a payload."""
 
     is_time: bool = False
     is_name: bool = False
@@ -49,11 +49,12 @@ class Trace(NamedTuple):
 
 
 def _list_rows(items: Sequence[DecodedItem]) -> list[Row]:
-    return [
-        Row(item.device, None if item.time_received else item.time_us, str(name), value)
-        for item in items
-        for name, value in (*item.readings.items(), *item.texts.items(), *enumerate(item.row))
-    ]
+    rows = []
+    for item in items:
+        time_us = None if item.time_received else item.time_us
+        for name, value in (*item.readings.items(), *item.texts.items(), *enumerate(item.row)):
+            rows.append(Row(item.device, time_us, str(name), value))
+    return rows
 
 
 def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> tuple[list[list[Row]], dict[int, str]]:
@@ -67,6 +68,7 @@ def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> 
         except DecodeError as error:
             items = []
             errors[number] = f"a dead letter: {error}"
+
         if items and items[0].left_out:
             errors[number] = f"incomplete: {items[0].left_out[0]}"
         for device, (first, second) in decoder.device_names.collisions.items():
@@ -75,6 +77,7 @@ def decode_samples(mapping: Mapping, samples: Sequence[Sample], now_us: int) -> 
             )
         for device, twin in decoder.device_names.twins.items():
             errors[number] = f"ambiguous: {describe_twins(device, twin)}"
+
         decoder.device_names.collisions.clear()
         decoder.device_names.twins.clear()
         rows.append(_list_rows(items))
@@ -107,13 +110,15 @@ def _compare(rows: list[Row], changed: list[Row]) -> Use:
     """Return the use of a value, given the rows from before and after it was changed."""
     if changed == rows:
         return Use()
+
     series_before = {(row.device, row.name) for row in rows}
     series_after = {(row.device, row.name) for row in changed}
     if series_before != series_after or len(rows) != len(changed):
         return Use(is_name=True)
     if Counter(row.time_us for row in rows) != Counter(row.time_us for row in changed):
         return Use(is_time=True)
-    differing = [number for number, pair in enumerate(zip(rows, changed, strict=True)) if pair[0] != pair[1]]
+
+    differing = [number for number, row in enumerate(rows) if row != changed[number]]
     if all(rows[number][:3] == changed[number][:3] for number in differing):
         return Use(stored_in=tuple(differing))
     # A word such as "on" has become a text, which moved its row.
@@ -137,6 +142,7 @@ class Tracer:
         rows = self._decode(sample.topic, sample.value)
         if rows is None:
             return None
+
         leaves = [*list_leaves(sample.value)]
         shape = (*(path for path, _ in leaves), *((row.name, row.time_us is None) for row in rows))
         if shape not in self._uses:

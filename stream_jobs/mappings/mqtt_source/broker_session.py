@@ -64,9 +64,8 @@ class BrokerSession:
         broker = parse_mqtt_url(url).host_and_port
         self._file = SubscriptionFile(settings.run_dir, mapping.consumer_name, broker, alert)
         self._earlier_filters = self._file.record.filters
-        self.client_id: str = self._choose_client_id(
-            {other.client_id for other in others if other.connection.name == broker}
-        )
+        used_ids = {other.client_id for other in others if other.connection.name == broker}
+        self.client_id: str = self._choose_client_id(used_ids)
         self.connection: PersistentConnection = self._make_connection()
 
     def _make_connection(self) -> PersistentConnection:
@@ -133,16 +132,22 @@ class BrokerSession:
     @property
     def state(self) -> str:
         """The state of the connection. The probe notices a silent cut much sooner."""
-        return "unreachable" if self.connection.connected and not self.reaches_broker else self.connection.state
+        if self.connection.connected and not self.reaches_broker:
+            return "unreachable"
+        return self.connection.state
 
     @property
     def reaches_broker(self) -> bool:
         # A probe that has never connected proves nothing, because the broker may refuse its client id.
-        return self.probe.connected if self.probe is not None and self.probe.connects else self.connection.connected
+        if self.probe is None or not self.probe.connects:
+            return self.connection.connected
+        return self.probe.connected
 
     def _receive(self, message: SessionMessage) -> bool:
         # A message that is not taken is not acknowledged either, so the broker keeps it for the next connection.
-        return self._on_message(self, message) if self._takes_messages else True
+        if not self._takes_messages:
+            return True
+        return self._on_message(self, message)
 
     def get_handler(self, topic: str) -> MappingMessageHandler:
         """Return the version of the mapping that has subscribed to this topic."""

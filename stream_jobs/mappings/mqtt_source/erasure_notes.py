@@ -31,7 +31,7 @@ def noting_erasure(folder: Path, device: str) -> Iterator[None]:
 
 def _append_note(folder: Path, device: str) -> None:
     if not folder.is_dir():
-        return
+        return  # There is no journal that could bring rows back.
     try:
         with (folder / _FILE).open("a", encoding="utf-8") as file:
             # The first line break ends a line that a full disk has cut short.

@@ -70,6 +70,7 @@ class FlushSchedule:
         """Return the time of the next flush if no further message arrives. It is infinite if no rows are waiting."""
         if unacknowledged < WINDOW_MESSAGES_MIN or self._deadline_s == math.inf:
             return self._deadline_s
+
         at_window = self._silent_since_s < self._trusted_until_s and unacknowledged >= self._window
         silence_s = SHORT_SILENCE_S if at_window or unacknowledged >= LARGE_FLUSH_MESSAGES else self._long_silence_s
         if unacknowledged == DEFAULT_WINDOW_MESSAGES:
@@ -83,6 +84,7 @@ class FlushSchedule:
         is_silent = now_s >= self._silent_since_s + self._default_window_silence_s
         has_stopped = is_silent and unacknowledged == DEFAULT_WINDOW_MESSAGES
         self._default_window_stops = self._default_window_stops + 1 if has_stopped else 0
+
         if (is_long and unacknowledged >= WINDOW_MESSAGES_MIN) or self._default_window_stops >= DEFAULT_WINDOW_STOPS:
             self._window = unacknowledged
             self._trusted_until_s = now_s + WINDOW_TRUSTED_S

@@ -50,12 +50,14 @@ class PubackQueue:
     ) -> PendingMessage | None:
         """Register an incoming message. Return None if it is a redelivery of one that has already been processed."""
         if qos == 0:
-            return PendingMessage(0, 0)
+            return PendingMessage(0, 0)  # It is never acknowledged or redelivered.
+
         digest = zlib.crc32(payload, zlib.crc32(topic.encode("utf-8", "surrogateescape"))) ^ arrived_us
         previous = self._unacknowledged.get(packet_id)
         if duplicate and previous is not None and previous.digest == digest:
             self._order.append(previous)
             return None
+
         message = self._unacknowledged[packet_id] = PendingMessage(packet_id, digest)
         self._order.append(message)
         return message

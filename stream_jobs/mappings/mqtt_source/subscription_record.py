@@ -56,8 +56,11 @@ class SubscriptionFile:
 
     def list_kept_client_ids(self) -> set[str]:
         """Return the client ids that renamed mappings have kept at this broker."""
+        if self._path is None:
+            return set()
+
         client_ids = set()
-        for path in self._path.parent.glob(f"*{self._suffix}") if self._path else ():
+        for path in self._path.parent.glob(f"*{self._suffix}"):
             with contextlib.suppress(OSError, *DECODE_ERRORS):  # The record's own mapping reports it.
                 client_ids.add(_read_record(path).client_id)
         return client_ids

@@ -60,7 +60,7 @@ def describe_namesakes(service: str, claim: Claim, others: Iterable[Offer]) -> l
             level = "note"
             detail = "for different sources, so both run it; for a standby, give both the same [mapping] site"
         elif other.source_ids == claim.source_ids:
-            continue
+            continue  # This is a proper standby.
         elif other.brokers != claim.brokers:
             level = "warning"
             detail = "and only one runs it, although their brokers differ; give a standby the same addresses"

@@ -40,7 +40,7 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
             return not set(self.source_ids).isdisjoint(other.source_ids)
         if self.brokers and other.brokers:
             return not set(self.brokers).isdisjoint(other.brokers)
-        return True
+        return True  # Nothing shows that their sources differ.
 
 
 class Offer(msgspec.Struct, frozen=True, omit_defaults=True):

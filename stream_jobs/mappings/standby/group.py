@@ -58,7 +58,7 @@ class MappingGroup:
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether `election` is known to be in force. This is kept current only for a service that has partners."""
+        """True if `election` is known to be in force. This is kept current only for a service that has partners."""
         return self._lease is not None and self._lease.is_held
 
     def may_return(self, member: str) -> bool:
@@ -69,8 +69,12 @@ class MappingGroup:
     def list_partners(self) -> dict[str, Offer]:
         """Return the other members that have any mapping of this one."""
         election = self.election or Election()
-        others = {member: offer for member, offer in election.offers.items() if member != self.member}
-        return {member: offer for member, offer in others.items() if any(map(offer.find_rival, self.offer.claims))}
+        partners = {}
+        for member, offer in election.offers.items():
+            shares_mapping = any(map(offer.find_rival, self.offer.claims))
+            if member != self.member and shares_mapping:
+                partners[member] = offer
+        return partners
 
     def tick(self, *, is_log_ready: bool) -> None:
         """Join once the log has its topics, and take the latest result. It does not block."""

@@ -179,7 +179,8 @@ class MappingOwnership:
         owners = [self._get_owning_partner(claim) for claim in claims if claim.is_http]
         addresses = {owner.relay_address if owner else None for owner in owners}
         partner_hosts = frozenset(offer.relay_address[0] for offer in self._partners.values() if offer.relay_address)
-        self._sources.http.server.relay.set_route(addresses.pop() if len(addresses) == 1 else None, partner_hosts)
+        owner_address = addresses.pop() if len(addresses) == 1 else None
+        self._sources.http.server.relay.set_route(owner_address, partner_hosts)
 
     def add_to_status(self, status: MappingStatus) -> None:
         """Add the roles of the mappings that other services have too, and what stands in the way of a takeover."""

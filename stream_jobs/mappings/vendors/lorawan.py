@@ -46,7 +46,7 @@ def unpack_things_network(topic: str, value: Any, _received_us: int) -> list[Any
     if not isinstance(uplink, dict):
         if event and "end_device_ids" not in event:
             raise DecodeError(f"{quote_value(event)} has no `uplink_message`, so it is not from The Things Stack")
-        return []
+        return []  # This is another event, such as a join.
 
     levels = topic.split("/")
     if len(levels) == 5 and levels[2] == "devices" and levels[4] == "up":
@@ -130,4 +130,6 @@ def _classify_event(event: dict[str, Any]) -> str:
         return "status"
     # A join of version 3 has `rxInfo` too, but no frame counter.
     is_empty_uplink = "rxInfo" in event and ("fCnt" in event or "deviceInfo" in event)
-    return "up" if is_empty_uplink or any(name in event for name in _UPLINK_FIELDS) else ""
+    if is_empty_uplink or any(name in event for name in _UPLINK_FIELDS):
+        return "up"
+    return ""

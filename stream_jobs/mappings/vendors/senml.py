@@ -60,6 +60,7 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     base_value = 0.0
     base_sum = 0
     base_unit = ""
+
     for record in value if isinstance(value, list) else [value]:
         if not isinstance(record, dict):
             raise DecodeError(f"{quote_value(record)} is not a SenML record")
@@ -68,18 +69,24 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
         base_time = _get_number(record, "bt", base_time)
         base_value = _get_number(record, "bv", base_value)
         base_sum = record.get("bs", base_sum)
+
         key = next((key for key in _VALUE_KEYS if key in record), None)
         if key is None and "s" not in record:
-            continue
+            continue  # The record only sets base fields.
+
         device, name = _split_name(base_name, _get_text(record, "n", ""), _get_text(record, "u", base_unit))
         time_s = base_time + _get_number(record, "t", 0)
         time_us = None
         if time_s:
-            time_us = round(time_s * 1e6) + (received_us if time_s < _RELATIVE_BELOW_S else 0)
+            time_us = round(time_s * 1e6)
+            if time_s < _RELATIVE_BELOW_S:
+                time_us += received_us
         device = device or topic.rpartition("/")[2]
 
         if key is not None:
-            measured = _get_number(record, "v", 0) + base_value if key == "v" and base_value else record[key]
+            measured = record[key]
+            if key == "v" and base_value:
+                measured = _get_number(record, "v", 0) + base_value
             messages.append(VendorRecord(device, measured, name=name, time=time_us, source=record, places=(key,)))
         if (total := record.get("s")) is not None:
             if isinstance(total, (int, float)) and isinstance(base_sum, (int, float)):

@@ -39,16 +39,18 @@ def unpack_openmqttgateway(topic: str, value: Any, _received_us: int) -> list[An
     protocol_level = next((number for number, level in enumerate(levels) if level.endswith("toMQTT")), None)
     if protocol_level is None or levels[protocol_level] in ("SYStoMQTT", "MQTTtoMQTT"):
         return []
+
+    has_device_level = protocol_level < len(levels) - 1
     if not isinstance(value, dict):
         # With `valueAsATopic` and the like, a gateway repeats the fields of an object as plain values below its topic.
-        if value is None or protocol_level < len(levels) - 1:
+        if value is None or has_device_level:
             return []
         require_object(value, "the payload")
-    return [
-        VendorRecord(
-            levels[-1] if protocol_level < len(levels) - 1 else value.get("id", levels[protocol_level - 1]), value
-        )
-    ]
+
+    if has_device_level:
+        return [VendorRecord(levels[-1], value)]
+    gateway = levels[protocol_level - 1]
+    return [VendorRecord(value.get("id", gateway), value)]
 
 
 def unpack_thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
@@ -59,9 +61,12 @@ def unpack_thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
     levels = topic.split("/")
     if levels[-1] != "telemetry":
         return []
-    is_gateway = levels[-2] == "gateway"
+
+    sender = levels[-2]
+    by_device = require_object(value, "telemetry") if sender == "gateway" else {sender: value}
+
     messages = []
-    for device, telemetry in require_object(value, "telemetry").items() if is_gateway else [(levels[-2], value)]:
+    for device, telemetry in by_device.items():
         for entry in require_objects(telemetry, "telemetry"):
             if isinstance(entry.get("values"), dict):
                 record = VendorRecord(device, entry["values"], time=entry.get("ts"), source=entry, places=("values",))
@@ -79,13 +84,17 @@ def unpack_telegraf(topic: str, value: Any, _received_us: int, naming: SeriesNam
 
     The tag `host` is the device. The other tags become part of the reading's name, to keep the series apart.
     """
+    if isinstance(value, dict):
+        value = value.get("metrics", value)
+
     messages = []
-    for metric in require_objects(value.get("metrics", value) if isinstance(value, dict) else value, "metric"):
+    for metric in require_objects(value, "metric"):
         tags = dict(require_object(metric.get("tags", {}), "tags"))
         device = tags.pop("host", "") or topic.rpartition("/")[2]
         name = naming.format_name(metric.get("name"), tags)
         if metric and "fields" not in metric:
             raise DecodeError(f"the metric {quote_value(metric)} has no `fields`, so it is not in Telegraf's format")
+
         places = (str(metric.get("name")), "metrics.fields", "fields")
         messages.append(
             VendorRecord(
@@ -103,6 +112,7 @@ def unpack_cloudevents(topic: str, value: Any, _received_us: int) -> list[Any]:
         device = str(event.get("source", "")).strip("/") or topic.rpartition("/")[2]
         if event and event.keys().isdisjoint(("data", "data_base64", "specversion")):
             raise DecodeError(f"{quote_value(event)} has neither `data` nor `specversion`, so it is not a CloudEvent")
+
         encoded = event.get("data_base64")
         record = VendorRecord(
             device,
@@ -132,6 +142,7 @@ def unpack_neuron(_topic: str, value: Any, _received_us: int) -> list[Any]:
     values = group.get("values")
     if group and group.keys().isdisjoint(("values", "tags", "errors")):
         raise DecodeError(f"{quote_value(group)} has neither `values` nor `tags`, so it is not a group of Neuron")
+
     if values is None:
         tags = require_objects(group.get("tags", []), "tag")
         values = {str(tag.get("name")): tag["value"] for tag in tags if "value" in tag}
@@ -149,6 +160,7 @@ def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
         return []
     if not isinstance(sender, int):
         raise DecodeError(f"field from is {quote_value(sender)}; a packet of Meshtastic has its sender's number there")
+
     name = "" if isinstance(readings, dict) else "payload"
     time = packet.get("timestamp")
     return [VendorRecord(f"{sender:08x}", readings, name=name, time=time, source=packet, places=("payload",))]
@@ -172,15 +184,11 @@ def unpack_zwave(topic: str, value: Any, _received_us: int) -> list[Any]:
     endpoint = next((number for number, level in enumerate(levels) if level.startswith("endpoint_")), None)
     if endpoint is None or endpoint < 3 or endpoint == len(levels) - 1:
         return []
+
+    device = levels[endpoint - 2]
     name = "/".join(levels[endpoint + 1 :] if levels[endpoint] == "endpoint_0" else levels[endpoint:])
-    is_wrapped = isinstance(value, dict) and "value" in value
-    return [
-        VendorRecord(
-            levels[endpoint - 2],
-            value["value"] if is_wrapped else value,
-            name=name,
-            time=is_wrapped and value.get("time"),
-            source=value if is_wrapped else None,
-            places=("value",) if is_wrapped else (),
-        )
-    ]
+    if isinstance(value, dict) and "value" in value:
+        return [
+            VendorRecord(device, value["value"], name=name, time=value.get("time"), source=value, places=("value",))
+        ]
+    return [VendorRecord(device, value, name=name, time=False)]

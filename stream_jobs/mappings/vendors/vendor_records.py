@@ -1,4 +1,4 @@
-"""What a preset finds in a payload: a device, a time, and values. The mapping's keys are applied afterwards. No I/O."""
+"""The device, time and values that a preset finds in a payload. The mapping's keys are applied afterwards. No I/O."""
 
 from __future__ import annotations
 
@@ -73,6 +73,7 @@ def split_record(record: VendorRecord, path: str, *, has_named_items: bool) -> l
     places = record.places
     for inner_place in to_places(path):
         places = (inner_place, *(f"{place}.{inner_place}" for place in record.places))
+
     parts = []
     for item in items:
         time = item.find("time") or record["time"]
@@ -93,4 +94,6 @@ def require_object(value: object, label: str) -> dict[str, Any]:
 
 
 def require_objects(value: object, label: str) -> list[dict[str, Any]]:
-    return [require_object(item, label) for item in (value if isinstance(value, list) else [value])]
+    if isinstance(value, list):
+        return [require_object(item, label) for item in value]
+    return [require_object(value, label)]

@@ -58,10 +58,13 @@ class BatchColumns:
         self.bytes += item.bytes
         times = self._times
         names = self._names
+
         device_code = self._devices.get(item.device)
         if device_code is None:
             device_code = self._devices[item.device] = len(self._devices)
-            self._device_bytes += len(item.device) if self.shared else 0
+            if self.shared:
+                self._device_bytes += len(item.device)
+
         if self.stream == READINGS:
             for name, value in item.readings.items():
                 times.append(item.time_us)
@@ -77,10 +80,14 @@ class BatchColumns:
         else:
             times.append(item.time_us)
             self._device_codes.append(device_code)
-            self._rows.append(self._set_odd_cells_aside(item.row) if OddCell in map(type, item.row) else item.row)
+            row = item.row
+            if OddCell in map(type, row):
+                row = self._set_odd_cells_aside(row)
+            self._rows.append(row)
             # The next row could add a sibling for every column.
             if self._odd_cells and len(self._odd_cells) + 2 * len(item.row) > ROW_COLUMNS_MAX:
                 return True
+
         return len(times) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
     def _set_odd_cells_aside(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -103,13 +110,16 @@ class BatchColumns:
         devices = items.devices[part]
         width = len(items.readings)
         self.bytes += len(devices) * items.bytes
+
         try:
             device_codes = [*map(self._devices.__getitem__, devices)]
-        except KeyError:
+        except KeyError:  # Most devices are known, so looking them up without a check is faster.
             new_devices = [device for device in dict.fromkeys(devices) if device not in self._devices]
-            self._device_bytes += sum(map(len, new_devices)) if self.shared else 0
+            if self.shared:
+                self._device_bytes += sum(map(len, new_devices))
             self._devices.update(zip(new_devices, itertools.count(len(self._devices))))
             device_codes = [*map(self._devices.__getitem__, devices)]
+
         self._device_codes += _interleave([device_codes] * width)
         self._times.fromlist(_interleave([items.times_us[part]] * width))
         self._codes += [self._names.setdefault(name, len(self._names)) for name in items.readings] * len(devices)
@@ -131,10 +141,14 @@ class BatchColumns:
             for (index, sibling_type), odd_values in self._odd_cells.items():
                 cells = [odd_values.get(number) for number in range(len(self))]
                 columns.append(build_column(name_sibling(rules, index, sibling_type), sibling_type, cells))
+
         if self.shared:
             columns.append(dictionary_column(DEVICE, self._device_codes, tuple(self._devices)))
         return encode_columns(columns)
 
 
 def _interleave(columns: list[list[Any]]) -> list[Any]:
-    return columns[0] if len(columns) == 1 else [*itertools.chain.from_iterable(zip(*columns, strict=True))]
+    """Return the first value of each column, then the second of each, and so on."""
+    if len(columns) == 1:
+        return columns[0]
+    return [*itertools.chain.from_iterable(zip(*columns, strict=True))]

@@ -98,11 +98,13 @@ class BatchCollector:
                 self.add(mapping, item, message)
                 rows = None  # That may have closed the batch.
                 continue
+
             session = session_of(item.device)
             if rows is None or session != key[0]:
                 key = (session, id(mapping), mapping.stream)
                 _, rows, messages = self._open.get(key) or self._open_batch(key, mapping)
                 self._add_message(messages, message)
+
             self.bytes += item.bytes
             if rows.add(item, self._rows_max):
                 self._close_batch(key)
@@ -137,6 +139,7 @@ class BatchCollector:
         if len({*sessions.values()}) == 1:
             self._add_uniform(mapping, sessions[items.devices[0]], items, message, sys.maxsize)
             return
+
         indexes: dict[str, list[int]] = {}
         for index, device in enumerate(items.devices):
             indexes.setdefault(sessions[device], []).append(index)
@@ -162,12 +165,14 @@ class BatchCollector:
                 rows.count_fitting(items, self._rows_max),
                 max(1, (bytes_max - self.bytes) // (items.bytes + MESSAGE_BYTES)),
             )
+
             self.bytes += count * items.bytes
             if message is None:
                 messages += [PendingMessage(0, 0)] * count
                 self.bytes += count * MESSAGE_BYTES
             else:
                 self._add_message(messages, message)
+
             if rows.add_uniform(items, slice(added, added + count), self._rows_max):
                 self._close_batch(key)
             added += count
@@ -259,6 +264,7 @@ class BatchNumbering:
         excess = len(self._devices) if everything else len(self._devices) - self._devices_max
         if excess <= 0:
             return close_records
+
         for name, device in list(self._devices.items()):
             if len(close_records) >= excess:
                 break

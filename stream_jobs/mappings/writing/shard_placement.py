@@ -102,13 +102,13 @@ class PlacementWatcher:
         self._dedups = {partition: dedup for partition, dedup in self._dedups.items() if partition in partitions}
         for partition in partitions:
             self._catch_up(partition, tables)
-        return frozenset(
-            (shard, placement)
-            for shard, placement in awaited.items()
-            if (dedup := self._dedups.get(placement.partition)) is not None
-            and dedup.owns_shard(shard)
-            and dedup.table_number(shard) >= placement.number
-        )
+
+        arrived = set()
+        for shard, placement in awaited.items():
+            dedup = self._dedups[placement.partition]
+            if dedup.owns_shard(shard) and dedup.table_number(shard) >= placement.number:
+                arrived.add((shard, placement))
+        return frozenset(arrived)
 
     def _catch_up(self, partition: int, tables: Sequence[ShardTable]) -> None:
         dedup = self._dedups.get(partition)
@@ -116,9 +116,9 @@ class PlacementWatcher:
             first_table = (tables or self._log.all_tables())[0]
             self._dedups[partition] = restore_partition(self._log, partition, first_table).dedup
             return
-        for record in self._log.read(
-            LOG_BATCHES, partition, dedup.next_offset, self._log.offsets(LOG_BATCHES, partition)[1]
-        ):
+
+        _, end = self._log.offsets(LOG_BATCHES, partition)
+        for record in self._log.read(LOG_BATCHES, partition, dedup.next_offset, end):
             header, body = try_decode_header(record.value)
             is_marker = header is not None and not header.device
             dedup.apply(record.offset, record.append_time_ms, header, bytes(body) if is_marker else b"")
