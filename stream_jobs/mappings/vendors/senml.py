@@ -9,6 +9,7 @@ both. A record's sum is the reading NAME.sum.
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Any
 
@@ -21,6 +22,7 @@ __all__ = ["is_senml", "unpack_senml"]
 _RELATIVE_BELOW_S = 1 << 28
 """RFC 8428, 4.5.3: a smaller time is relative to now."""
 _URN = re.compile(r"urn:dev:[a-z0-9]+:", re.IGNORECASE)
+_TOO_LARGE = "a SenML record has a time, value or sum beyond what float64 can hold"
 _VALUE_KEYS = ("v", "vb", "vs", "vd")
 _RECORD_KEYS = frozenset({*_VALUE_KEYS, "s", "bn", "bt", "bu", "bv"})
 """Every record has at least one of these keys."""
@@ -54,6 +56,14 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
 
     If the names do not give a device, it is the last level of the topic.
     """
+    records = value if isinstance(value, list) else [value]
+    try:
+        return _resolve_records(topic, records, received_us)
+    except OverflowError:
+        raise DecodeError(_TOO_LARGE) from None
+
+
+def _resolve_records(topic: str, records: list[Any], received_us: int) -> list[VendorRecord]:
     messages = []
     base_name = ""
     base_time = 0.0
@@ -61,7 +71,7 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
     base_sum = 0
     base_unit = ""
 
-    for record in value if isinstance(value, list) else [value]:
+    for record in records:
         if not isinstance(record, dict):
             raise DecodeError(f"{quote_value(record)} is not a SenML record")
         base_name = _get_text(record, "bn", base_name)
@@ -76,6 +86,8 @@ def unpack_senml(topic: str, value: Any, received_us: int) -> list[Any]:
 
         device, name = _split_name(base_name, _get_text(record, "n", ""), _get_text(record, "u", base_unit))
         time_s = base_time + _get_number(record, "t", 0)
+        if not math.isfinite(time_s):
+            raise DecodeError(_TOO_LARGE)
         time_us = None
         if time_s:
             time_us = round(time_s * 1e6)

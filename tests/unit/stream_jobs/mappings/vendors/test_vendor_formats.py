@@ -80,3 +80,17 @@ def test_value_named_time_and_a_senml_sum_are_stored():
     assert read_values(make_decoder('preset = "senml"'), "senml/d", pack) == {
         "power": 2, "power.sum": 105, "gas.sum": 107
     }  # fmt: skip
+
+
+@pytest.mark.parametrize("preset", ["senml", "number"])
+@pytest.mark.parametrize(
+    "fields",
+    ['"v":1,"t":1e303', '"v":1,"t":1e999,"bt":-1e999', '"v":1,"t":HUGE', '"v":HUGE,"bv":0.5', '"s":HUGE,"bs":0.5'],
+)
+def test_senml_number_beyond_float64_rejects_only_its_message(preset, fields):
+    decoder = make_decoder(f'preset = "{preset}"\ntopic = "#"')
+    payload = f'[{{"n":"a",{fields}}}]'.replace("HUGE", "9" * 400)
+
+    with pytest.raises(DecodeError, match="beyond what float64 can hold"):
+        read_values(decoder, "senml/pump", payload.encode())
+    assert read_values(decoder, "senml/pump", b'[{"n":"a","v":1}]') == {"a": 1}
