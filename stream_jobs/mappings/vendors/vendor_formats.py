@@ -130,9 +130,12 @@ def unpack_cloudevents(topic: str, value: Any, _received_us: int) -> list[Any]:
 def unpack_homie(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack homie/5/DEVICE/NODE/PROPERTY (without the 5 in older versions). Skip `$` metadata and `set` commands."""
     levels = topic.split("/")[1:]
-    device, *name = levels[1:] if levels[:1] == ["5"] else levels or [""]
-    if len(name) != 2 or any(level.startswith("$") for level in levels):
+    if levels[:1] == ["5"]:
+        levels = levels[1:]
+    if len(levels) != 3 or any(level.startswith("$") for level in levels):
         return []
+
+    device, *name = levels
     return [VendorRecord(device, value, name="/".join(name))]
 
 

@@ -94,3 +94,8 @@ def test_senml_number_beyond_float64_rejects_only_its_message(preset, fields):
     with pytest.raises(DecodeError, match="beyond what float64 can hold"):
         read_values(decoder, "senml/pump", payload.encode())
     assert read_values(decoder, "senml/pump", b'[{"n":"a","v":1}]') == {"a": 1}
+
+
+@pytest.mark.parametrize("topic", ["homie", "homie/5", "homie/5/pump", "homie/5/pump/motor"])
+def test_homie_skips_a_topic_without_a_property(topic):
+    assert read_values(make_decoder('preset = "homie"'), topic, b"1") == {}
