@@ -62,7 +62,7 @@ def unpack_thingsboard(topic: str, value: Any, _received_us: int) -> list[Any]:
     if levels[-1] != "telemetry":
         return []
 
-    sender = levels[-2]
+    sender = levels[-2] if len(levels) > 1 else ""
     by_device = require_object(value, "telemetry") if sender == "gateway" else {sender: value}
 
     messages = []

@@ -99,3 +99,11 @@ def test_senml_number_beyond_float64_rejects_only_its_message(preset, fields):
 @pytest.mark.parametrize("topic", ["homie", "homie/5", "homie/5/pump", "homie/5/pump/motor"])
 def test_homie_skips_a_topic_without_a_property(topic):
     assert read_values(make_decoder('preset = "homie"'), topic, b"1") == {}
+
+
+def test_thingsboard_topic_of_one_level_takes_the_device_from_the_mapping():
+    lines = f'{WEBHOOK}"thingsboard"'
+
+    assert read_values(make_decoder(f'{lines}\ndevice = "pump"'), "telemetry", b'{"a":1}') == {"a": 1}
+    with pytest.raises(DecodeError, match="see the mapping's `device`"):
+        read_values(make_decoder(lines), "telemetry", b'{"a":1}')
