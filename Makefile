@@ -14,6 +14,7 @@ SEED ?=
 SERVICES ?= embedded
 SEEDS ?= 2000
 PARTS ?=
+SHARD ?=
 VERSIONS ?= newest
 BENCHMARKS := small_devices end_to_end many_bridges queries derived_tables stateful_steps many_steps postgres_port table_files device
 
@@ -26,7 +27,7 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv install demo test test-ci test-all test-versions explore chaos simulate fuzz lint format types console imports audit build light-install bench reference docs lock clean
+.PHONY: help venv install demo test test-ci test-all test-versions explore chaos simulate fuzz lint format types console imports audit build rehearse-release light-install bench reference docs lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
@@ -76,10 +77,10 @@ test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and
 	@$(BIN)/python -m tools.run_suites --quick
 
 test-ci: $(STAMP) node_modules/.installed  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
-	@$(BIN)/python -m tools.run_suites --ci $(PARTS)
+	@$(BIN)/python -m tools.run_suites --ci $(if $(SHARD),--shard $(SHARD)) $(PARTS)
 
-test-all: $(STAMP) node_modules/.installed  ## every test and check, or PARTS="words"; resumes; needs the programs that `.ci/install all` installs
-	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites $(PARTS)
+test-all: $(STAMP) node_modules/.installed  ## every test and check, or PARTS="words", or SHARD=2/12; resumes; needs the programs that `.ci/install all` installs
+	@$(if $(SEED),EDGEWATER_SEED=$(SEED)) $(BIN)/python -m tools.run_suites $(if $(SHARD),--shard $(SHARD)) $(PARTS)
 
 test-versions: VERSIONS_VENV = .cache/versions/$(VERSIONS)
 test-versions:  ## the quick tests with the VERSIONS=newest or lowest that pyproject.toml allows, on PYTHON=path
@@ -129,6 +130,9 @@ build: $(STAMP)  ## wheel, source distribution, bills of materials and licences 
 	@rm -rf dist
 	@$(BIN)/python -m build --no-isolation --outdir dist .
 	@$(BIN)/python -m tools.supply_chain bill dist
+
+rehearse-release: $(STAMP)  ## install the wheel, the sdist and a Git URL outside the checkout, and run the demo from each
+	@$(BIN)/python -m tools.release
 
 light-install: $(STAMP)  ## check the base install: size, memory, no server libraries
 	@$(BIN)/python -m tools.light_install

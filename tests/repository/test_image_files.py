@@ -86,6 +86,6 @@ def test_build_context_has_what_the_build_needs_and_nothing_else() -> None:
     files = {str(file.relative_to(ROOT)) for file in context_files()}
     assert {file.partition("/")[0] for file in files} == {
         *packages,
-        *("LICENSE", "README.md", "pyproject.toml", "requirements"),
+        *("LICENSE", "README.md", "THIRD_PARTY_NOTICES.md", "pyproject.toml", "requirements"),
     }
     assert set(re.findall(r"^COPY (requirements/\S+)", DOCKERFILE.read_text(), re.MULTILINE)) <= files

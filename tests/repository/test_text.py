@@ -110,6 +110,10 @@ def test_lint_suppressions_name_their_rule_and_global_ignores_have_a_comment() -
 
 def test_nothing_advises_installing_edgewater_by_its_name() -> None:
     """The name is not ours on PyPI. `advise_install()` words such advice."""
-    by_name = re.compile(r"""(install|download|uv add|uvx)( +-[\w-]+)* +[`'"]?edgewater(\[|==|[`'"]|$)""", re.MULTILINE)
+    by_name = re.compile(
+        r"""(install|download|uv add|uvx)( +-[\w-]+)* +[`'"]?edgewater(\[|==|[`'"]|$)"""
+        r"""|(pip[3x]?\s+(install|download|run)|uv add|uvx)(\s+-[\w-]+)*\s+[`'"]?edgewater(?![\w/-])""",
+        re.MULTILINE,
+    )
     files = [path for path in project_files() if path.suffix in {*_TEXT, ".js"} and ROOT / "tests" not in path.parents]
     assert not [relative(path) for path in files if by_name.search(path.read_text("utf-8", "replace"))]
