@@ -3,35 +3,40 @@ name: CI
 
 on:
   push:
+    branches: ["**"]
   pull_request:
+  workflow_call:  # For a tag, release.yml calls it.
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  ci:
+  lint:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container:
-      image: debian:12
-      # Tests kill process trees, so an init process must reap the orphans. Chromium needs the shared memory.
-      options: --init --shm-size=2g
+    timeout-minutes: 10
     steps:
-      # Without Git, the checkout would be an archive with no history.
-      - name: Install Git
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends ca-certificates git
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          fetch-depth: 0  # The compatibility tests build earlier releases from their commits.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: .ci/run
+      - run: .ci/run lint
+
+  checks:
+    needs: lint
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/run checks
+
+  tests:
+    needs: lint
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6]
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/run ${{ matrix.shard }}/6
+      save-results-as: shard-${{ matrix.shard }}

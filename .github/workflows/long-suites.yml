@@ -13,38 +13,43 @@ concurrency:
   group: long-suites-${{ github.ref }}
 
 jobs:
-  suite:
-    name: ${{ matrix.command }}
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: .ci/run lint
+
+  tests:
+    needs: lint
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - command: make test-all
-            timeout-minutes: 240
-            # Only this suite starts containers of its own, which an unprivileged container cannot do.
-            container-options: --privileged
-          - command: make explore MINUTES=30
-            timeout-minutes: 90
-            container-options: ""
-    runs-on: ubuntu-24.04
-    timeout-minutes: ${{ matrix.timeout-minutes }}
-    container:
-      image: debian:12
-      # Tests kill process trees, so an init process must reap the orphans. Chromium needs the shared memory.
-      options: --init --shm-size=2g ${{ matrix.container-options }}
-    steps:
-      # Without Git, the checkout would be an archive with no history.
-      - name: Install Git
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends ca-certificates git
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0  # The compatibility tests build earlier releases from their commits.
-          persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: .ci/install all
-      - run: ${{ matrix.command }}
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/install all && make test-all SHARD=${{ matrix.shard }}/12
+      timeout-minutes: 180
+      patience: 3  # Clusters, containers and emulated boards share the runner's cores.
+      privileged: true
+      save-results-as: shard-${{ matrix.shard }}
+
+  # Given the results of all shards, `make test-all` has one part left, which checks the kills that they recorded.
+  every-crash-point:
+    needs: tests
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/install all && make test-all
+      patience: 3
+      privileged: true
+      load-results: true
+
+  explore:
+    needs: lint
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: .ci/install all && make explore MINUTES=30
+      timeout-minutes: 90
+      patience: 3

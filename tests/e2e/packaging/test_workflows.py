@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+import yaml
+
 from tests.support.processes import ROOT
 from tests.support.required import actionlint_binary, requires
 from tests.support.wait import DEADLINE_S
@@ -17,3 +20,31 @@ def test_workflows_pass_actionlint():
     command = [actionlint_binary(), "-shellcheck=", "-pyflakes=", *workflows]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def read_jobs(workflow):
+    return yaml.safe_load((ROOT / ".github" / "workflows" / workflow).read_text())["jobs"]
+
+
+def list_earlier_jobs(jobs, name):
+    needs = jobs[name].get("needs", [])
+    for earlier in [needs] if isinstance(needs, str) else needs:
+        yield earlier
+        yield from list_earlier_jobs(jobs, earlier)
+
+
+@pytest.mark.parametrize("workflow", ["ci.yml", "long-suites.yml"])
+def test_matrix_has_every_shard(workflow):
+    job = read_jobs(workflow)["tests"]
+    count = int(job["with"]["command"].rpartition("/")[2])
+    assert job["strategy"]["matrix"]["shard"] == list(range(1, count + 1))
+
+
+def test_jobs_that_may_publish_wait_for_all_others_and_have_no_checkout():
+    jobs = read_jobs("release.yml")
+    publishers = {name for name, job in jobs.items() if "write" in job.get("permissions", {}).values()}
+    assert publishers
+
+    for name in publishers:
+        assert set(list_earlier_jobs(jobs, name)) >= jobs.keys() - publishers
+        assert not [step for step in jobs[name]["steps"] if "checkout" in step.get("uses", "")]
