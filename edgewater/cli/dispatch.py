@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from edgewater.errors import StopError
 from edgewater.import_guard import import_own_package
-from edgewater.system.processes.service_environment import apply_log_format, start_health_server
+from edgewater.system.processes.service_environment import apply_log_format, discard_health_address, start_health_server
 from edgewater.system.processes.stop_signals import accept_interrupt, exit_on_sigterm, record_ctrl_c
 from edgewater.text.escaping import escape_lines, log_to_stderr
 from edgewater.text.suggestions import find_closest_name
@@ -159,6 +159,7 @@ def _run_command(name: str, rest: list[str], debug: bool) -> int:
             start_health_server()
             status = arguments.run(arguments)
             return status
+    discard_health_address()
     status = arguments.run(arguments)
     return status
 

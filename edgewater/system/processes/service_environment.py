@@ -14,6 +14,7 @@ from edgewater.status.health import process_health
 __all__ = [
     "LOG_FORMAT_VARIABLE",
     "apply_log_format",
+    "discard_health_address",
     "get_child_output",
     "get_health_variables",
     "start_health_server",
@@ -71,6 +72,11 @@ def start_health_server() -> None:
     }
     HealthServer(host, port, routes)
     _health_variables[ADDRESS_VARIABLE] = address
+
+
+def discard_health_address() -> None:
+    """Hide the address from the services that a command such as `demo` starts, which would all try to listen on it."""
+    os.environ.pop(ADDRESS_VARIABLE, None)
 
 
 def get_health_variables() -> dict[str, str]:

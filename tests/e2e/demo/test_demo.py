@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.forked import ForkedProcess
+from tests.support.ports import free_port
 from tests.support.processes import edgewater
 from tests.support.wait import DEADLINE_S, until
 
@@ -69,8 +70,10 @@ def test_demo_exits_130_and_leaves_no_process_when_interrupted_during_startup(tm
 
 
 def test_demo_child_processes_end_when_the_demo_is_killed(tmp_path: Path) -> None:
+    # The images set this address, for which the demo's services must not compete.
+    environment = os.environ | {"EDGEWATER_HEALTH_ADDRESS": f"127.0.0.1:{free_port()}"}
     process = ForkedProcess(
-        _demo(tmp_path / "d", "60"), environment=os.environ, directory=tmp_path, output=Path(os.devnull)
+        _demo(tmp_path / "d", "60"), environment=environment, directory=tmp_path, output=Path(os.devnull)
     )
     try:
         until(lambda: list((tmp_path / "d" / "run").glob("agent-*.json")), what="the agent's status")
