@@ -139,8 +139,7 @@ def _find_default_lake() -> str:
     if "://" in location or Path(location, IDENTITY).exists():
         return location
     raise StopError(
-        f"there is no lake in {DIRECTORY} or {location}; `edgewater up` starts one here, "
-        "--dir names another place"
+        f"there is no lake in {DIRECTORY} or {location}; `edgewater up` starts one here, --dir names another place"
     )
 
 
