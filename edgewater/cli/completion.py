@@ -111,7 +111,8 @@ def _collect_options(parser: Parser) -> tuple[OptionCompletion, ...]:
 
 
 def _value_completion(action: argparse.Action) -> ValueCompletion:
-    if action.choices:
+    # A range may hold every port number, which zsh would parse for seconds whenever it starts.
+    if action.choices and not isinstance(action.choices, range):
         return ValueCompletion(words=tuple(map(str, action.choices)))
     name = action.metavar if isinstance(action.metavar, str) else action.dest.upper()
     if name.startswith("{"):

@@ -35,6 +35,7 @@ CASES = [
     ("edgewater settings brid", {"bridge"}),
     ("edgewater --vers", {"--version"}),
     ("edgewater agent run --device ", set()),
+    ("edgewater console --port ", set()),
 ]
 """What stands before Tab, and words that are offered (all of them, when there are several)."""
 
