@@ -65,13 +65,15 @@ class BorrowedDatabase:
     """A DuckDB instance that one query is using.
 
     `is_new` means that its views still have to be created. The query sets `is_reusable` when it has finished cleanly.
-    `views` stays with the instance, and has what each view was created from, by name.
+    `views` stays with the instance, and has what each view was created from, by name. So does `macros`, with the
+    names of those that were created on demand.
     """
 
     connection: Any
     spill: Path
     is_new: bool
     views: dict[str, object]
+    macros: set[str]
     is_reusable: bool = False
 
 
@@ -83,6 +85,7 @@ class _CachedDatabase:
     expires_at_s: float
     used_at_s: float = 0.0
     views: dict[str, object] = field(default_factory=dict)
+    macros: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -140,7 +143,7 @@ def borrow_database(
         # A new instance lends its root connection. A cached one lends a fresh connection, so that per-connection
         # settings of earlier queries, such as the seed of random(), do not apply.
         connection = entry.connection if is_new else entry.connection.cursor()
-        borrowed = BorrowedDatabase(connection, entry.spill, is_new, entry.views)
+        borrowed = BorrowedDatabase(connection, entry.spill, is_new, entry.views, entry.macros)
         try:
             yield borrowed
         except BaseException:

@@ -175,7 +175,7 @@ def stream_query(
                     if local_buckets and instance.is_new:
                         instance.connection.execute(CREATE_LOCAL_BUCKETS)
                     if is_checked:
-                        create_temporary_views(instance, relations, limits)
+                        create_temporary_views(instance, relations, limits, sql)
                     elif isinstance(key, _ViewsKey):
                         update_views(instance, relations, limits, sql)
                     elif instance.is_new:

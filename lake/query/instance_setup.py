@@ -13,7 +13,7 @@ from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from lake.query.connection_cache import BorrowedDatabase
 from lake.query.limits import QueryLimits
-from lake.query.macros.definitions import MACROS, uses_macros
+from lake.query.macros.definitions import MACROS, get_macro_name, uses_macros
 from lake.query.macros.local_buckets import LOCAL_SCHEMA, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
 from lake.query.statement import describe_statements
@@ -37,6 +37,8 @@ __all__ = [
 ]
 
 SPILL_MAX = "16GB"
+_DEFER_BINDING = "WITH (defer_binding)"
+"""A query binds the views that it reads, so binding them when they are created would do that twice."""
 
 
 def set_timezone(connection: duckdb.DuckDBPyConnection, timezone: str, *, local_buckets: bool) -> None:
@@ -66,21 +68,35 @@ def list_table_roots(relations: Sequence[Relation]) -> tuple[str, ...]:
     return tuple(sorted({os.path.dirname(os.path.dirname(file)) for file in files}))
 
 
-def create_temporary_views(instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits) -> None:
+def create_temporary_views(
+    instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits, sql: str
+) -> None:
     """Create views that only this query's connection sees. A new instance is locked down first."""
     connection = instance.connection
     if instance.is_new:
         _allow_table_roots(connection, relations)
         # The instance outlives the files that it reads.
         connection.execute("SET enable_external_file_cache = false")
-        create_views_and_lock_down(connection, [], str(instance.spill), limits, windows=True)
+        create_views_and_lock_down(connection, [], str(instance.spill), limits)
+    _create_named_macros(instance, [sql, *(relation.select or "" for relation in relations)])
+
     readable = [item for item in relations if item.files is not None or item.rows is not None or item.select]
     for relation in readable:
         if relation.is_materialized:
             with _in_own_zone(connection, relation):
                 create_views(connection, [relation], "TEMPORARY TABLE")
         else:
-            create_views(connection, [relation], "TEMPORARY VIEW")
+            create_views(connection, [relation], "TEMPORARY VIEW", "" if relation.job else _DEFER_BINDING)
+
+
+def _create_named_macros(instance: BorrowedDatabase, queries: Sequence[str]) -> None:
+    """Create the missing macros whose names occur in `queries`. All of them would take longer than a new instance."""
+    text = " ".join(queries).lower()
+    for macro in MACROS:
+        name = get_macro_name(macro)
+        if name not in instance.macros and name in text:
+            instance.connection.execute(macro)
+            instance.macros.add(name)
 
 
 def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limits: QueryLimits, sql: str) -> None:
@@ -95,9 +111,8 @@ def update_views(instance: BorrowedDatabase, relations: Sequence[Relation], limi
 
     views = {relation.name: describe_view(relation) for relation in relations}
     changed = [relation for relation in relations if instance.views.get(relation.name) != views[relation.name]]
-    # The query binds the views that it reads, so binding them here would be done twice.
     builtin = [relation for relation in changed if not relation.job]
-    create_views(connection, builtin, "OR REPLACE VIEW", "WITH (defer_binding)")
+    create_views(connection, builtin, "OR REPLACE VIEW", _DEFER_BINDING)
     _create_saved_views(connection, [relation for relation in changed if relation.job])
     instance.views.update(views)
 

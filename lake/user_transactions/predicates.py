@@ -17,6 +17,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime
+from functools import cache
 from typing import Any
 
 import pyarrow as pa
@@ -48,10 +49,7 @@ _MIRRORED_COMPARISONS = {
     "COMPARE_GREATERTHANOREQUALTO": "COMPARE_LESSTHANOREQUALTO",
     "COMPARE_EQUAL": "COMPARE_EQUAL",
 }
-_VOLATILE_FUNCTIONS_SQL = (
-    "SELECT DISTINCT function_name FROM duckdb_functions() "
-    "WHERE stability = 'VOLATILE' AND list_contains(?, function_name)"
-)
+_VOLATILE_FUNCTIONS_SQL = "SELECT DISTINCT function_name FROM duckdb_functions() WHERE stability = 'VOLATILE'"
 _TRUE = {"class": "CONSTANT", "type": "VALUE_CONSTANT", "literal": {"kind": "BOOLEAN", "text": "true"}}
 
 Tree = dict[str, Any]
@@ -96,10 +94,9 @@ def parse_predicate(table: str, where: str, parameters: Sequence[object], column
         names = sorted(
             {str(node["function_name"]).lower() for node in walk_syntax_tree(tree) if node.get("function_name")}
         )
-        if names and (volatile := query(_VOLATILE_FUNCTIONS_SQL, [names])).num_rows:
-            raise _predicate_error(
-                table, where, f"the function {_get_first_value(volatile)} is not deterministic, or has a side effect"
-            )
+        for name in names:
+            if name in _list_volatile_functions():
+                raise _predicate_error(table, where, f"the function {name} is not deterministic, or has a side effect")
         try:
             # Bind it in a WHERE clause, so that DuckDB rejects what is not allowed there, and in a SELECT list, to get
             # its type.
@@ -135,6 +132,12 @@ def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], f
         except RejectError:
             return files  # A bound that cannot be compared with the constant prunes nothing.
     return files.filter(pc.is_in(rows["path"], paths.combine_chunks().cast(pa.string())))
+
+
+@cache
+def _list_volatile_functions() -> frozenset[str]:
+    with open_in_memory_session([]) as query:
+        return frozenset(map(str, query(_VOLATILE_FUNCTIONS_SQL, None).column(0).to_pylist()))
 
 
 def _get_first_value(result: pa.Table) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from lake.query.macros.local_clock import subtract_elapsed
 from lake.query.macros.series_macros import SERIES_MACROS
 
-__all__ = ["MACROS", "WINDOW_MACROS", "uses_macros"]
+__all__ = ["MACROS", "WINDOW_MACROS", "get_macro_name", "uses_macros"]
 
 WINDOW_MACROS = {
     "hop": ("rows", "every", "length"),
@@ -42,6 +42,11 @@ MACROS = (
     *SERIES_MACROS,
 )
 _MACRO_CALL = re.compile(rf'\b({"|".join(WINDOW_MACROS)}|approx_percentile|mean_of)"?\s*\(', re.IGNORECASE)
+
+
+def get_macro_name(statement: str) -> str:
+    """Return the name that one of the `MACROS` defines."""
+    return statement[: statement.index("(")].rsplit(maxsplit=1)[-1]
 
 
 def uses_macros(texts: Sequence[str]) -> bool:

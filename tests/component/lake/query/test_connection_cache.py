@@ -75,6 +75,22 @@ def test_queries_on_the_same_tables_and_limits_share_an_instance_across_commits(
     assert made == ["duckdb"] * 3
 
 
+def test_checked_queries_create_each_macro_when_it_is_first_named(here: lake.Lake, made: list[str]) -> None:
+    def run(sql: str, *views: Relation) -> list[object]:
+        relations = [here.snapshot().relation("readings"), *views]
+        return run_query(relations, sql, is_checked=True).arrow().column(0).to_pylist()
+
+    macros = "SELECT function_name FROM duckdb_functions() WHERE database_name = 'memory' ORDER BY ALL"
+    assert run(macros) == []
+
+    view = Relation("v", (), None, select="FROM hop(readings, INTERVAL 1 MINUTE, INTERVAL 2 MINUTE)", job="job")
+    for _ in range(2):
+        assert run("SELECT APPROX_PERCENTILE /* median */ (7, 0.5)") == [7]
+        assert run("SELECT count(*) FROM v", view) == [20]
+    assert run(macros) == ["approx_percentile", "hop"]
+    assert made.count("duckdb") == 1
+
+
 def test_query_with_a_table_function_gets_a_new_instance_after_a_commit(here: lake.Lake, made: list[str]) -> None:
     sql = "SELECT 1 FROM readings, range(1)"
     assert [len(here.query(sql)) for _ in range(2)] == [10, 10]
