@@ -7,6 +7,7 @@ times include the test's fixtures, and the CPU time includes the processes that 
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,15 +17,33 @@ import pytest
 
 _STARTED = pytest.StashKey[tuple[float, float]]()
 _PROPERTY = "wall_and_cpu_s"
+_parents: dict[int, int] = {}
+"""The parent that each process of the machine had when it was first seen."""
+
+
+def _list_descendants() -> list[int]:
+    """Return the ids of this process's descendants. psutil would read every process of the machine after each test."""
+    running = set(psutil.pids())
+    for pid in _parents.keys() - running:
+        del _parents[pid]
+    for pid in running - _parents.keys():
+        with contextlib.suppress(psutil.Error):
+            _parents[pid] = psutil.Process(pid).ppid()
+
+    descendants: set[int] = set()
+    generation = {os.getpid()}
+    while generation := {pid for pid, parent in _parents.items() if parent in generation} - descendants:
+        descendants |= generation
+    return sorted(descendants)
 
 
 def measure_cpu_s() -> float:
     """Return the CPU seconds of this process and of all its descendants, whether they run or were waited for."""
     own = psutil.Process()
     total_s = time.process_time() + sum(own.cpu_times()[2:4])
-    for child in own.children(recursive=True):
+    for pid in _list_descendants():
         with contextlib.suppress(psutil.NoSuchProcess):
-            total_s += sum(child.cpu_times()[:4])
+            total_s += sum(psutil.Process(pid).cpu_times()[:4])
     return total_s
 
 

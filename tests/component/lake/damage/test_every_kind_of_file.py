@@ -95,6 +95,11 @@ def original(tmp_path_factory):
     return folder
 
 
+@pytest.fixture(scope="module")
+def before(original):
+    return read_content(original)
+
+
 @pytest.fixture
 def run(capsys):
     def run_command(folder, *arguments):
@@ -153,9 +158,8 @@ def test_every_file_and_every_documented_path_has_a_kind(original):
 
 
 @pytest.mark.parametrize(("kind", "damage", "outcome"), [*list_cases()])
-def test_damage_is_harmless_or_has_a_way_out(original, tmp_path, run, kind, damage, outcome):
+def test_damage_is_harmless_or_has_a_way_out(original, before, tmp_path, run, kind, damage, outcome):
     folder = shutil.copytree(original, tmp_path / "lake")
-    before = read_content(original)
     path = sorted(file for file in folder.glob(kind.pattern) if kind.containing in file.read_bytes())[kind.index]
     damage(path)
 
