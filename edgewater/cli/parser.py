@@ -136,6 +136,10 @@ class Parser(argparse.ArgumentParser):
         """Override argparse's check of choices, to suggest the closest one."""
         if action.choices is None or value in action.choices:
             return
+        if isinstance(action.choices, range):
+            hint = f"use a number from {action.choices[0]} to {action.choices[-1]}"
+            raise _FinalArgumentError(action, f"{_display_name(action)} is {quote_value(value)}; {hint}")
+
         choices = [str(choice) for choice in action.choices]
         if action is self._subcommands_action:
             hint = self.subcommand_hints.get(str(value)) or _suggest_choice(str(value), choices)
