@@ -69,10 +69,10 @@ def find_unresolved_names(tree: ast.AST, package: str) -> list[str]:
 
 
 def test_every_module_name_in_a_string_resolves() -> None:
-    problems = []
+    problems: list[str] = []
     for path in python_files(*PACKAGES):
-        for name in find_unresolved_names(parse_file(path), module_name(path.parent)):
-            problems.append(f"{relative(path)}: {name}")
+        names = find_unresolved_names(parse_file(path), module_name(path.parent))
+        problems.extend(f"{relative(path)}: {name}" for name in names)
 
     assert not problems, "correct these names, or add them to NOT_MODULES:\n" + "\n".join(problems)
 
