@@ -46,6 +46,7 @@ def add_lifecycle_commands(commands: Any) -> None:
         "retire a device: revoke its certificate or password and end its alarms, but keep its rows",
         "  edgewater devices remove pump-7\n",
     )
+
     for parser in (replace, remove):
         parser.add_argument("device", help="the device's id")
         parser.add_argument("--ca", type=Path, metavar="DIR", help="the CA's directory (default: that of the stack)")

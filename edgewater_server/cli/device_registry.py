@@ -67,15 +67,18 @@ def add_registry_commands(commands: Any) -> None:
         ".kind (counter or state); an empty value removes the key",
     )
     set_parser.add_argument("--new", action="store_true", help="allow a device that has never sent anything")
+
     show = add_subcommand(
         commands, "show", _show, "show a device's registry entry", "  edgewater devices show pump-7\n"
     )
     show.add_argument("device")
+
     export_parser = add_subcommand(
         commands, "export", _export, "export the device registry as CSV", "  edgewater devices export devices.csv\n"
     )
     export_parser.add_argument("file", type=Path, metavar="FILE.csv")
     export_parser.add_argument("selector", nargs="*", metavar="DEVICES", help=f"{SELECTOR_HELP} (default: all)")
+
     import_parser = add_subcommand(
         commands,
         "import",
@@ -112,6 +115,7 @@ def _set(arguments: argparse.Namespace) -> int:
         if not equals:
             raise RejectError(f"{quote_value(text)} has no value; write KEY=VALUE, like site=north")
         changes[key.strip()] = value.strip()
+
     with open_stack_lake(arguments.dir) as lake:
         devices = _choose_devices_to_set(arguments.dir, lake, arguments.device, is_new=arguments.new)
         if devices != [arguments.device] and changes.get("expected", "").lower() == RETIRED:
@@ -167,12 +171,16 @@ def check_devices_exist(
 
     if new:
         return
+
+    # Each further source of names is read only if a device is still missing.
     snapshot = lake.snapshot()
-    existing = {ALL_DEVICES, *read_registry(snapshot, next(iter(devices)) if len(devices) == 1 else None)}
+    only_device = next(iter(devices)) if len(devices) == 1 else None
+    existing = {ALL_DEVICES, *read_registry(snapshot, only_device)}
     if not devices.keys() <= existing:
         existing |= {*snapshot.devices()}
     if not devices.keys() <= existing:
         existing |= list_connected_devices(directory)
+
     for device, where in devices.items():
         if device in existing:
             continue
@@ -207,20 +215,24 @@ def _export(arguments: argparse.Namespace) -> int:
 
     with open_stack_lake(arguments.dir) as lake:
         snapshot = lake.snapshot()
-        entries: dict[str, RegistryEntry] = {name: RegistryEntry() for name in snapshot.devices()} | read_registry(
-            snapshot
-        )
+        entries = {name: RegistryEntry() for name in snapshot.devices()}
+        entries |= read_registry(snapshot)
         if arguments.selector:
             selected = select_devices(arguments.dir, snapshot, arguments.selector)
             entries = {name: entries.get(name, RegistryEntry()) for name in selected}
-    keys = dict.fromkeys([*DEVICE_FIELDS, *sorted({key for entry in entries.values() for key in entry.values})])
+
+    used_keys = {key for entry in entries.values() for key in entry.values}
+    keys = dict.fromkeys([*DEVICE_FIELDS, *sorted(used_keys)])
+
     # With the byte order mark, spreadsheets recognize UTF-8 without asking.
     with arguments.file.open("w", encoding="utf-8-sig", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["device", *keys, _CHANGED_AT_COLUMN])
         for name, entry in sorted(entries.items()):
-            at = "" if entry.changed_at is None else entry.changed_at.isoformat()
-            writer.writerow([_escape_formula(name), *(_escape_formula(entry.values.get(key, "")) for key in keys), at])
+            cells = [_escape_formula(entry.values.get(key, "")) for key in keys]
+            changed_at = "" if entry.changed_at is None else entry.changed_at.isoformat()
+            writer.writerow([_escape_formula(name), *cells, changed_at])
+
     print(f"{arguments.file}: {count_of(len(entries), 'device')}")
     return 0
 
@@ -240,6 +252,7 @@ def _import(arguments: argparse.Namespace) -> int:
         check_devices_exist(arguments.dir, lake, positions, arguments.new)
         for line, row in lines:
             _check_unchanged(f"{path}:{line}: ", row, entries.get(row["device"]))
+
         changes = {row["device"]: _get_changed_values(row, entries.get(row["device"])) for _, row in lines}
         labels = get_existing_labels(lake.snapshot())
         for device, values in changes.items():
@@ -277,19 +290,16 @@ def _get_changed_values(row: Mapping[str, str], entry: RegistryEntry | None) -> 
 
 def _check_unchanged(where: str, row: Mapping[str, str], entry: RegistryEntry | None) -> None:
     """Raise RejectError if the row would overwrite a change that was made after the file was exported."""
-    at = row.get(_CHANGED_AT_COLUMN, "")
-    if (
-        entry is None
-        or entry.changed_at is None
-        or _CHANGED_AT_COLUMN not in row
-        or not _get_changed_values(row, entry)
-    ):
-        return
-    if at != entry.changed_at.isoformat():
+    if entry is None or entry.changed_at is None:
+        return  # There is nothing to overwrite.
+    if _CHANGED_AT_COLUMN not in row:
+        return  # Leaving out the column is the way to overwrite on purpose.
+
+    is_outdated = row[_CHANGED_AT_COLUMN] != entry.changed_at.isoformat()
+    if is_outdated and _get_changed_values(row, entry):
         raise RejectError(
             f"{where}{quote_value(row['device'])} was changed at {entry.changed_at:%Y-%m-%d %H:%M:%S}Z, "
-            "after the file was "
-            "written, so nothing was imported; export again, or leave out the column changed_at"
+            "after the file was written, so nothing was imported; export again, or leave out the column changed_at"
         )
 
 
@@ -300,6 +310,7 @@ def _read_rows(path: Path) -> list[tuple[int, dict[str, str]]]:
 
     table = open_table(path, FileOptions(), FILE_BYTES_MAX, key="device")
     rows = list(table.rows)
+
     rows_by_device: dict[str, tuple[int, dict[str, str]]] = {}
     line = table.header_line
     try:
@@ -315,6 +326,7 @@ def _read_rows(path: Path) -> list[tuple[int, dict[str, str]]]:
             rows_by_device[row["device"]] = line, row
     except RejectError as error:
         raise RejectError(f"{path}:{line}: {error}. Nothing was imported") from None
+
     for note in table.notes:
         print(escape_text(note))
     return [*rows_by_device.values()]
@@ -338,11 +350,12 @@ def _parse_row(header: list[str], cells: list[str], delimiter: str, *, has_comma
         if cell and not name:
             advice = f"put a value that has {delimiter!r} in quotes" if delimiter else "name its column"
             raise RejectError(f"{quote_value(cell)} is in no column; {advice}")
-    row = {
-        name: _normalize_cell(cell, name, delimiter, has_commas=has_commas)
-        for name, cell in zip(header, cells, strict=False)
-        if name
-    }
+
+    row = {}
+    for name, cell in zip(header, cells, strict=False):
+        if name:
+            row[name] = _normalize_cell(cell, name, delimiter, has_commas=has_commas)
+
     if not row.get("device"):
         raise RejectError("the line names no device")
     return row
@@ -360,7 +373,10 @@ def _normalize_cell(cell: str, name: str, delimiter: str, *, has_commas: bool) -
         cell = cell[1:]
     if not (has_commas and _is_threshold(name) and is_number(cell_shape(cell))):
         return cell
+
+    # A number such as 1,500 may have a thousands separator, but 0,500 cannot.
+    decimal_mark = "," if delimiter == ";" else "."
     ambiguous = None if cell.lstrip("+-").startswith("0") else AMBIGUOUS_NUMBER.fullmatch(cell_shape(cell))
-    if ambiguous and ambiguous[1] != ("," if delimiter == ";" else "."):
+    if ambiguous and ambiguous[1] != decimal_mark:
         raise RejectError(f"{name}={quote_value(cell)} is not a number with one meaning; omit thousands separators")
     return normalize_number(cell, "")

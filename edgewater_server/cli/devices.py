@@ -48,12 +48,14 @@ def add_devices_command(parser: Parser) -> None:
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
+
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
     parser.add_argument("--json", action="store_true", help=_JSON_HELP)
     add_cluster_options(parser)
     parser.set_defaults(run=_run, selector=[])
+
     commands = parser.add_subparsers(dest="devices_command", metavar="COMMAND")
     parser.subcommand_hints = {
         "rename": "a device keeps its id, and `edgewater devices set ID name=NAME` changes the name that is shown",
@@ -69,6 +71,7 @@ def add_devices_command(parser: Parser) -> None:
     list_parser.add_argument("selector", nargs="*", metavar="DEVICES", help=f"{SELECTOR_HELP} (default: all)")
     # Without SUPPRESS, this default would undo a --json before the subcommand.
     list_parser.add_argument("--json", action="store_true", default=argparse.SUPPRESS, help=_JSON_HELP)
+
     add_registry_commands(commands)
     add_lifecycle_commands(commands)
     add_removal_commands(commands)
@@ -93,6 +96,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(devices)
         return 0
+
     _print_device_table(devices, time.time())
     if len(devices) > DEVICES_SHOWN:
         print(f"({DEVICES_SHOWN} of {len(devices):,} devices; --json lists all)")
@@ -103,40 +107,57 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
     from edgewater.text.tables import format_table
-    from edgewater.text.units import format_duration
     from lake.cli.shared_options import get_ellipsis, get_terminal_width
 
     if not devices:
         print("no device has sent anything yet; `edgewater up` runs your functions, `edgewater import` loads files")
         return
-    rows = [["DEVICE", "SEEN", "ROWS", "READINGS", "TROUBLE"]]
-    for device in devices[:DEVICES_SHOWN]:
-        seen = "not known" if device["seen_at"] is None else f"{format_duration(now_s - device['seen_at'])} ago"
-        rows.append(
-            [
-                escape_text(device["device"]),
-                seen,
-                f"{device['rows']:,}",
-                _format_reading_names(device["readings"]),
-                escape_text(device["trouble"]) or ("(retired)" if is_retired(device.get("register", {})) else ""),
-            ]
-        )
-    if not any(row[-1] for row in rows[1:]):
-        rows = [row[:-1] for row in rows]
-    optional_columns = {"AGENT": [device.get("agent_version", "") for device in devices[:DEVICES_SHOWN]]}
-    for key in ("site", "name"):
-        optional_columns[key.upper()] = [device.get("register", {}).get(key, "") for device in devices[:DEVICES_SHOWN]]
-    for head, cells in optional_columns.items():
-        if any(cells):
-            rows = [[row[0], escape_text(cell), *row[1:]] for row, cell in zip(rows, [head, *cells], strict=True)]
-    whole = [head in ("DEVICE", "SEEN", "ROWS") for head in rows[0]]
-    text = format_table(
-        rows, [head == "ROWS" for head in rows[0]], width=get_terminal_width(), whole=whole, ellipsis=get_ellipsis()
-    )
+
+    columns = _build_columns(devices[:DEVICES_SHOWN], now_s)
+    rows = [list(columns)]
+    rows += [list(cells) for cells in zip(*columns.values(), strict=True)]
+
+    right_aligned = [head == "ROWS" for head in columns]
+    never_cut = [head in ("DEVICE", "SEEN", "ROWS") for head in columns]
+    text = format_table(rows, right_aligned, width=get_terminal_width(), whole=never_cut, ellipsis=get_ellipsis())
     print("\n".join(text.lines))
+
+
+def _build_columns(devices: list[ListedDevice], now_s: float) -> dict[str, list[str]]:
+    """Return the cells by heading, without the optional columns that are empty."""
+    rows = [_format_cells(device, now_s) for device in devices]
+
+    columns = {}
+    for head in rows[0]:
+        cells = [row[head] for row in rows]
+        if any(cells) or head not in ("NAME", "SITE", "AGENT", "TROUBLE"):
+            columns[head] = cells
+    return columns
+
+
+def _format_cells(device: ListedDevice, now_s: float) -> dict[str, str]:
+    from edgewater.text.units import format_duration
+
+    details = device.get("register", {})
+    seen = "not known" if device["seen_at"] is None else f"{format_duration(now_s - device['seen_at'])} ago"
+    trouble = escape_text(device["trouble"])
+    if not trouble and is_retired(details):
+        trouble = "(retired)"
+
+    return {
+        "DEVICE": escape_text(device["device"]),
+        "NAME": escape_text(details.get("name", "")),
+        "SITE": escape_text(details.get("site", "")),
+        "AGENT": escape_text(device.get("agent_version", "")),
+        "SEEN": seen,
+        "ROWS": f"{device['rows']:,}",
+        "READINGS": _format_reading_names(device["readings"]),
+        "TROUBLE": trouble,
+    }
 
 
 def _format_reading_names(readings: list[str]) -> str:
     more = len(readings) - _NAMES_SHOWN
-    names = readings if more <= 1 else readings[:_NAMES_SHOWN]
-    return escape_text(", ".join(names)) + (f" and {more} more" if more > 1 else "")
+    if more <= 1:  # The last name is hardly longer than "and 1 more".
+        return escape_text(", ".join(readings))
+    return escape_text(", ".join(readings[:_NAMES_SHOWN])) + f" and {more} more"

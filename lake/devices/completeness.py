@@ -98,26 +98,15 @@ def read_lake_status(commits: Commits) -> LakeStatus:
     """Return the lake's status. Raise StopError or DecodeError if the default job's state cannot be read."""
     progress = commits.progress()
     snapshot = commits.snapshot()
+    states = (commits.read_position(job, partition).state for job, partition in progress.chains if job == DEFAULT_JOB)
+
     devices = _DeviceStatuses()
-    _add_epochs((commits.read_position(*key).state for key in progress.chains if key[0] == DEFAULT_JOB), devices)
-    newest = f"SELECT device, {_build_newest_time_sql('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
-    for row in _query_rows(snapshot, newest):
-        devices[row["device"]].complete_until = row["newest"]
-    if (future := find_start_of_future(snapshot, "readings")) is not None:
-        early = [name for name, device in devices.items() if device.complete_until and device.complete_until > future]
-        for name, seen_at in query_seen_times(snapshot, early).items():
-            devices[name].complete_until = seen_at
+    _add_epochs(states, devices)
+    _add_newest_times(snapshot, devices)
     _add_receive_times(snapshot, devices)
-    sums = "SELECT device, coalesce(reason, '') AS reason, sum(rows) AS rows FROM skipped GROUP BY ALL ORDER BY ALL"
-    for row in _query_rows(snapshot, sums):
-        devices[row["device"]].missing_rows[row["reason"]] = int(row["rows"] or 0)
-    for row in _query_rows(snapshot, "SELECT device, count(*) AS letters FROM dead_letters GROUP BY device"):
-        devices[row["device"]].dead_letters = row["letters"]
-    for name, child in devices.items():
-        if (gateway_name := get_gateway(name)) and (gateway := devices.get(gateway_name)):
-            child.epochs = gateway.epochs
-            child.batches = gateway.batches
-            child.missing_rows = gateway.missing_rows
+    _add_losses(snapshot, devices)
+    _copy_sessions_to_children(devices)
+
     gaps = f"SELECT * FROM skipped ORDER BY received_at DESC, device, epoch, seq_first DESC LIMIT {GAPS_MAX}"  # noqa: S608
     (total,) = _query_rows(snapshot, "SELECT count(*) AS gaps, count(device) AS of_devices FROM skipped")
     return LakeStatus(
@@ -167,6 +156,36 @@ def _add_epochs(states: Iterable[bytes], devices: _DeviceStatuses) -> None:
         devices[name].batches += session.acknowledged
 
 
+def _add_newest_times(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
+    newest = f"SELECT device, {_build_newest_time_sql('last_ts')} FROM readings_1m_partials GROUP BY device"  # noqa: S608 - constants
+    for row in _query_rows(snapshot, newest):
+        devices[row["device"]].complete_until = row["newest"]
+
+    # A row that is dated in the future counts at its arrival.
+    if (future := find_start_of_future(snapshot, "readings")) is not None:
+        early = [name for name, device in devices.items() if device.complete_until and device.complete_until > future]
+        for name, seen_at in query_seen_times(snapshot, early).items():
+            devices[name].complete_until = seen_at
+
+
+def _add_losses(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
+    sums = "SELECT device, coalesce(reason, '') AS reason, sum(rows) AS rows FROM skipped GROUP BY ALL ORDER BY ALL"
+    for row in _query_rows(snapshot, sums):
+        devices[row["device"]].missing_rows[row["reason"]] = int(row["rows"] or 0)
+
+    for row in _query_rows(snapshot, "SELECT device, count(*) AS letters FROM dead_letters GROUP BY device"):
+        devices[row["device"]].dead_letters = row["letters"]
+
+
+def _copy_sessions_to_children(devices: _DeviceStatuses) -> None:
+    """Give each child the sessions and gaps of its gateway, in whose batches its rows travel."""
+    for name, child in devices.items():
+        if (gateway_name := get_gateway(name)) and (gateway := devices.get(gateway_name)):
+            child.epochs = gateway.epochs
+            child.batches = gateway.batches
+            child.missing_rows = gateway.missing_rows
+
+
 def _add_receive_times(snapshot: InternalSnapshot, devices: _DeviceStatuses) -> None:
     """Set when each device's newest rows were received, from the most recently received files."""
     relation, before = snapshot.relation_of_newest_files("readings", "received_at", FILES_READ_MAX)
@@ -183,13 +202,14 @@ def _add_times_from_other_streams(snapshot: InternalSnapshot, devices: _DeviceSt
     """Set both times for devices that send no readings, from the newest files of their other streams' tables."""
     senders = {name for name, device in devices.items() if device.batches}
     with_readings = {name for name, device in devices.items() if device.complete_until is not None}
+    tables = [name for name in snapshot.tables if name not in BUILTIN_TABLES or name == "readings_text"]
+
     # A child that has no readings is unknown so far, and any sender may have one.
-    for table in [name for name in snapshot.tables if name not in BUILTIN_TABLES or name == "readings_text"][
-        :TABLES_READ_MAX
-    ]:
+    for table in tables[:TABLES_READ_MAX]:
         types = {column.name: column.type for column in snapshot.columns(table)}
         if not senders or not types.items() >= _RAW_STREAM_COLUMNS:
             continue
+
         relation, _ = snapshot.relation_of_newest_files(table, "received_at", FILES_READ_MAX)
         times = f"max(received_at) AS received, {_build_newest_time_sql(SEEN_AT_SQL)}"
         sql = f'SELECT device, {times} FROM "{table}" WHERE unset_clock IS NULL GROUP BY device'  # noqa: S608 - checked

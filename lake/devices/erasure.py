@@ -180,11 +180,15 @@ class _Erasure:
         lake = self.lake
         commit_pending_rows(lake)
         snapshot = lake.snapshot(held=False)
+
         # The time 0 leaves the tombstone where it is. Its update still tells maintenance where the erasure ends.
-        links = [build_tombstone_update(lake, self.device, self.read_time_us() if inputs else 0, is_last_step=state)]
+        erased_at_us = self.read_time_us() if inputs else 0
+        links = [build_tombstone_update(lake, self.device, erased_at_us, is_last_step=state)]
+
         stored = [table for table in snapshot.tables if snapshot.get_source(table) == table]
         tables = stored if inputs else (*find_owners(snapshot.catalog), STORED_HOURS)
         conditions = {table: [match] for table, match in _match_device(snapshot, self.device, tables).items()}
+
         if state:
             links += self._fence_engines(snapshot)
             if self.device in (undone := read_undone_erasures(snapshot.progress)):
@@ -193,6 +197,7 @@ class _Erasure:
             for table, edits in plan_device_erasure(snapshot, self.device).items():
                 assert edits.conditions, "only the device's rows are removed"
                 conditions.setdefault(table, []).extend(edits.conditions)
+
         work = {table: TableEdits(matches) for table, matches in conditions.items()}
         result = commit(lake, snapshot, work, self.timeout_s, again=False, links=links)
         return snapshot.transaction if result is None else result.number

@@ -78,25 +78,24 @@ class LakeImportedRows(LakeLiveReadings):
         snapshot = self._lake.snapshot(merged=False)
         cutoff_us = read_readings_cutoff(snapshot)
         if cutoff_us is None:
-            return
+            return  # No readings have expired, so their minutes and hours can be computed again.
+
         readings = [item for item in ranges if item.table == READINGS]
         for table, column, width_us, end_us in (
             (MINUTES, "minute", MINUTE_US, cutoff_us),
             (STORED_HOURS, "hour", HOUR_US, find_expired_hours_end(snapshot)),
         ):
-            expired = [
-                item._replace(first=start_us, last=min(item.last, end_us - 1))
-                for item in readings
-                if (start_us := item.first // width_us * width_us) < end_us
-            ]
+            expired = _clip_to_expired(readings, width_us, end_us)
             if not expired or table not in snapshot.tables:
                 continue
+
             sql = (
                 f"SELECT d FROM {table} JOIN ({_RANGES_SQL}) ON device = d AND epoch_us({column}) BETWEEN a AND b "  # noqa: S608 - constants
                 "LIMIT 1"
             )
-            if found := snapshot.query(sql, [_encode_ranges(expired)]).dicts():
-                raise _build_retention_error([item for item in expired if item.device == found[0]["d"]])
+            if matches := snapshot.query(sql, [_encode_ranges(expired)]).dicts():
+                device = matches[0]["d"]
+                raise _build_retention_error([item for item in expired if item.device == device])
 
     def wait_for(self, sessions: Sessions, timeout_s: float) -> list[str]:
         started_s = time.monotonic()
@@ -105,6 +104,7 @@ class LakeImportedRows(LakeLiveReadings):
             jobs = {entry.job: entry.job_name for entry in self._list_steps(self._lake.snapshot(held=False))}
             lagging = sorted(name for job, name in jobs.items() if not self._has_batches(job, sessions))
             waited_s = time.monotonic() - started_s
+
             if self._has_batches(DEFAULT_JOB, sessions):
                 if not lagging or waited_s >= min(timeout_s, JOBS_WAIT_S):
                     # The positions were read after the last publication, so they may be ahead of the tables.
@@ -148,27 +148,42 @@ class LakeImportedRows(LakeLiveReadings):
         commit_pending_rows(self._lake)
         snapshot = self._lake.snapshot(held=False)
         steps = {entry.name for entry in self._list_steps(snapshot)} & {*snapshot.tables}
+
         work: dict[str, list[RowPredicate]] = {}
         for table in sorted({item.table for item in ranges} & {*snapshot.tables}):
             selected = {item: kept for item, kept in ranges.items() if item.table == table}
             rows = _drop_kept_rows(_read_rows(snapshot, table, [*selected]), selected)
             if not rows.num_rows:
                 continue
+
             runs = _encode_runs(rows)
             row = _DEAD_LETTER_ROW if table == DEAD_LETTERS else '"row"'
             work.setdefault(table, []).append(_match_runs(snapshot, table, _build_bounds([*selected]), row, runs))
             if table == DEAD_LETTERS:
-                continue
+                continue  # No step has read a row that was rejected.
+
             devices = _build_device_bounds([*selected])
             for step in steps:
                 if _has_origin(snapshot, step):
                     work.setdefault(step, []).append(_match_runs(snapshot, step, devices, '"row"', runs))
+
             if DEAD_LETTERS in snapshot.tables and (failed := _find_failed_batches(snapshot, table, devices, rows)):
                 # Replaying a batch at which a step has failed would bring its deleted rows back.
                 letters = f"{devices[0]} AND job IS NOT NULL", devices[1]
                 work.setdefault(DEAD_LETTERS, []).append(_match_runs(snapshot, DEAD_LETTERS, letters, "0", failed))
+
         edits = {table: TableEdits(conditions) for table, conditions in work.items()}
         commit(self._lake, snapshot, edits, TIMEOUT_S, again=True)
+
+
+def _clip_to_expired(ranges: Sequence[RowRange], width_us: int, end_us: int) -> list[RowRange]:
+    """Return the parts of `ranges` before `end_us`, each extended back to the start of its minute or hour."""
+    expired = []
+    for item in ranges:
+        start_us = item.first // width_us * width_us
+        if start_us < end_us:
+            expired.append(item._replace(first=start_us, last=min(item.last, end_us - 1)))
+    return expired
 
 
 def _build_retention_error(expired: Sequence[RowRange]) -> StopError:
@@ -220,6 +235,7 @@ def _read_rows(snapshot: InternalSnapshot, table: str, ranges: Sequence[RowRange
         )
     else:
         columns = 'function_version AS tag, name, value, epoch_us(ts) AS time, "row" AS number'
+
     where, parameters = _build_bounds(ranges)
     sql = (
         f"FROM (SELECT device, epoch, seq, {columns} FROM {table} WHERE {where}) "  # noqa: S608 - constants
@@ -237,6 +253,7 @@ def _drop_kept_rows(rows: pa.Table, ranges: Mapping[RowRange, Counter[RowKey]]) 
             dict.update(kept.setdefault((item.tag, item.device), Counter()), counts)
     if not kept or not rows.num_rows:
         return rows
+
     tags, devices, *columns = (rows[name].to_pylist() for name in ("tag", "device", "name", "time", "value"))
     is_deleted = []
     for tag, device, key in zip(tags, devices, build_row_keys(*columns), strict=True):

@@ -25,6 +25,7 @@ from lake.query.caches.per_file_cache import query_per_file
 from lake.query.engine import QueryLimits, run_query
 from lake.query.errors import QueryTooLargeError
 from lake.query.raw_rows import raw_rows_source
+from lake.query.relations import Relation
 from lake.query.views.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.query.views.latest_view import build_candidates
 from lake.snapshot_files import sort_newest_first
@@ -55,45 +56,64 @@ def list_seen_devices(snapshot: InternalSnapshot) -> tuple[dict[str, SeenDevice]
     devices: dict[str, SeenDevice] = {}
     since: datetime | None = None
     row_budget = ROWS_READ_MAX
-    stream_tables = [
-        name for name in snapshot.tables if name not in BUILTIN_TABLES and _is_raw_stream_table(snapshot, name)
-    ]
-    sources = [(*source, "name") for source in _READINGS] + [
-        (name, "ts", "count(*)", "") for name in stream_tables[:TABLES_READ_MAX]
-    ]
-    for table, time, count, name in sources:
-        if table not in snapshot.tables:
-            continue
+
+    for table, time, count, name in _list_sources(snapshot):
         future = find_start_of_future(snapshot, READINGS if table == "readings_1m" else table)
         usual, ahead = _split_files(snapshot.file_list(table), time, future)
         usual, before = _select_newest_files(usual, time, row_budget)
         ahead, ahead_before = _select_newest_files(ahead, time, row_budget)
         row_budget -= pc.sum(usual["num_records"]).as_py() or 0
         since = max(filter(None, (since, before, ahead_before)), default=None)
+
         relation = snapshot.stored_relation(table, pa.concat_tables([ahead, usual]))
-        has_arrivals = any(column.name == "received_at" and column.type == "timestamp" for column in relation.columns)
-        seen = SEEN_AT_SQL if has_arrivals else time
-        newest = f"max({seen}) FILTER (epoch_us({seen}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
-        columns = f"device, {name or quote_literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
-        try:
-            rows = query_per_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
-        except QueryTooLargeError:
-            rows = run_query([relation], f"SELECT {columns} FROM {raw_rows_source(relation)} GROUP BY ALL").arrow()  # noqa: S608
-        merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
-        merged = merged.sort_by([("device", "ascending"), ("name", "ascending")])
-        for device, reading, last, added in zip(*(column.to_pylist() for column in merged.columns), strict=True):
-            if (summary := devices.get(device or "")) is None:
-                devices[device or ""] = SeenDevice(device or "", last, added, [reading or ""])
-                continue
-            summary.last_at = max(filter(None, (summary.last_at, last)), default=None)
-            summary.rows += added
-            summary.readings.append(reading or "")
+        _add_summaries(devices, _summarize_rows(snapshot, table, relation, time, count, name))
+
         if table == "readings_1m" and future is not None:
+            # Minutes do not say when their rows arrived, so the raw readings decide for a clock that is ahead.
             future_s = future.timestamp()
             early = [device for device, summary in devices.items() if (summary.last_at or 0) > future_s]
             for device, seen_at in query_seen_times(snapshot, early).items():
                 devices[device].last_at = seen_at.timestamp()
+
     return devices, since
+
+
+def _list_sources(snapshot: InternalSnapshot) -> list[tuple[str, str, str, str]]:
+    """Return each table to read, its time column, the SQL that counts its rows, and its column of names, if any."""
+    sources = [(table, time, count, "name") for table, time, count in _READINGS if table in snapshot.tables]
+    streams = [name for name in snapshot.tables if name not in BUILTIN_TABLES and _is_raw_stream_table(snapshot, name)]
+    return sources + [(table, "ts", "count(*)", "") for table in streams[:TABLES_READ_MAX]]
+
+
+def _summarize_rows(
+    snapshot: InternalSnapshot, table: str, relation: Relation, time: str, count: str, name: str
+) -> pa.Table:
+    """Return the last time and the number of rows for each device and reading, in the order of their names."""
+    has_arrivals = any(column.name == "received_at" and column.type == "timestamp" for column in relation.columns)
+    seen = SEEN_AT_SQL if has_arrivals else time
+    newest = f"max({seen}) FILTER (epoch_us({seen}) BETWEEN {TIME_US_MIN} AND {TIME_US_MAX})"
+    columns = f"device, {name or quote_literal(table)} AS name, epoch({newest}) AS last, ({count})::BIGINT AS rows"
+
+    try:
+        rows = query_per_file(relation, snapshot.files(table), columns, "true", (), _LIMITS)
+    except QueryTooLargeError:
+        rows = run_query([relation], f"SELECT {columns} FROM {raw_rows_source(relation)} GROUP BY ALL").arrow()  # noqa: S608
+
+    merged = rows.group_by(["device", "name"]).aggregate([("last", "max"), ("rows", "sum")])
+    return merged.sort_by([("device", "ascending"), ("name", "ascending")])
+
+
+def _add_summaries(devices: dict[str, SeenDevice], summaries: pa.Table) -> None:
+    columns = [column.to_pylist() for column in summaries.columns]
+    for device, reading, last_at, row_count in zip(*columns, strict=True):
+        name = device or ""
+        summary = devices.get(name)
+        if summary is None:
+            devices[name] = SeenDevice(name, last_at, row_count, [reading or ""])
+        else:
+            summary.last_at = max(filter(None, (summary.last_at, last_at)), default=None)
+            summary.rows += row_count
+            summary.readings.append(reading or "")
 
 
 def find_start_of_future(snapshot: InternalSnapshot, table: str) -> datetime | None:
@@ -102,6 +122,7 @@ def find_start_of_future(snapshot: InternalSnapshot, table: str) -> datetime | N
     arrivals = [files["max.received_at"]] if "max.received_at" in files.column_names else []
     if (uncommitted := snapshot.uncommitted_rows(table)) is not None:
         arrivals.append(uncommitted["received_at"])
+
     last_us = max(
         (measure_time_range(times).high_us for times in arrivals if pa.types.is_timestamp(times.type)), default=0
     )
@@ -139,6 +160,7 @@ def _select_newest_files(files: pa.Table, column: str, rows: int) -> tuple[pa.Ta
     high = f"max.{column}"
     if high not in files.column_names or (pc.sum(files["num_records"]).as_py() or 0) <= rows:
         return files, None
+
     ordered = sort_newest_first(files, column)
     count = 0
     row_budget = rows
@@ -147,4 +169,6 @@ def _select_newest_files(files: pa.Table, column: str, rows: int) -> tuple[pa.Ta
         if row_budget < 0 and count:
             break
         count += 1
-    return ordered.slice(0, count), ordered[high][count].as_py() if count < files.num_rows else None
+
+    latest_unread = ordered[high][count].as_py() if count < files.num_rows else None
+    return ordered.slice(0, count), latest_unread

@@ -50,6 +50,7 @@ class LakeLiveReadings:
         devices = [device for device, _ in times]
         first_us = min(map(min, times.values()))
         last_us = max(map(max, times.values()))
+
         live = (
             f"SELECT device, name, epoch_us(ts) AS ts_us, value FROM {table} WHERE device BETWEEN ? AND ? "  # noqa: S608 - constants
             f"AND ts BETWEEN make_timestamptz({first_us}) AND make_timestamptz({last_us}) "
@@ -57,5 +58,6 @@ class LakeLiveReadings:
         )
         requested = [{"device": device, "name": name, "times": [*ts]} for (device, name), ts in times.items()]
         parameters = [min(devices), max(devices), json.dumps(requested)]
+
         result = snapshot.query(f"WITH live AS ({live}), requested AS ({_SERIES_SQL}) {sql}", parameters).arrow()
         return list(zip(*(column.to_pylist() for column in result.columns), strict=True))

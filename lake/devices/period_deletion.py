@@ -110,8 +110,9 @@ def delete_period(lake: Commits, period: DevicePeriod) -> int | None:
             if table != MINUTES or not snapshot.minutes_are_view:
                 transaction.delete(table, *condition)
         if snapshot.minutes_are_view:
-            return
+            return  # The view follows the readings, so there is nothing to rebuild.
 
+        # Rebuild the first and the last minute from their readings outside the period.
         minutes = _find_minutes(snapshot, period)
         for start, end in ((minutes.start, period.start), (period.end, minutes.end)):
             if start is not None and end is not None and start < end:
@@ -158,7 +159,8 @@ def _find_minutes(snapshot: InternalSnapshot, period: DevicePeriod) -> DevicePer
 
     def round_to_minute(time: datetime | None, *, is_end: bool) -> datetime | None:
         if time is None or (minute := time.replace(second=0, microsecond=0)) == time:
-            return time
+            return time  # The side is open, or on a whole minute.
+
         is_expired = cutoff_us is not None and datetime_to_us(minute) < cutoff_us
         rounds_up = not is_expired if is_end else is_expired
         return minute + _MINUTE if rounds_up else minute

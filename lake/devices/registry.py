@@ -20,7 +20,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
@@ -87,44 +87,78 @@ def read_registry(snapshot: InternalSnapshot, devices: str | list[str] | None = 
 
     If `devices` is given, return only their entries, those of their gateways, and that of `ALL_DEVICES`.
     """
-    if devices is None:
-        names = []
-    elif isinstance(devices, str):
-        names = [ALL_DEVICES, devices]
-    else:
-        names = [ALL_DEVICES, *devices]
-    names += {get_gateway(name) for name in names} - {""}
-    where = f"WHERE device IN ({', '.join('?' * len(names))})" if names else ""
+    names = _list_relevant_names(devices)
+    placeholders = ", ".join("?" * len(names))
+    where = f"WHERE device IN ({placeholders})" if names else ""
+
     by_device = defaultdict[str, RegistryEntry](RegistryEntry)
-    for table in (DEVICES, LIMITS):
-        if table not in snapshot.tables:
-            continue
+    for table in _list_stored_tables(snapshot):
         rows = snapshot.query(f"FROM {table} {where}", names).arrow()
         entries = [by_device[name] for name in rows["device"].to_pylist()]
-        changed = rows["changed_at"].combine_chunks().dictionary_encode(null_encoding="encode")
-        times = changed.dictionary.to_pylist()
-        for entry, changed_at in zip(entries, map(times.__getitem__, changed.indices.to_pylist()), strict=True):
-            if changed_at is not None and (entry.changed_at is None or changed_at > entry.changed_at):
-                entry.changed_at = changed_at
-        prefixes = [f"{name}." for name in rows["reading"].to_pylist()] if table == LIMITS else [""] * len(entries)
-        for name in rows.column_names:
-            if name not in ("device", "reading", "changed_at") and rows[name].null_count < len(entries):
-                key = name.replace("label_", "label.", 1)
-                for entry, prefix, value in zip(entries, prefixes, rows[name].to_pylist(), strict=True):
-                    if value:
-                        entry.values[prefix + key] = value
+        _add_change_times(entries, rows)
+        _add_values(entries, rows, table)
+
     return dict(sorted(by_device.items()))
+
+
+def _list_relevant_names(devices: str | list[str] | None) -> list[str]:
+    """Return the names of the entries from which `devices` get their values. An empty list stands for all entries."""
+    if devices is None:
+        return []
+
+    names = [devices] if isinstance(devices, str) else devices
+    gateways = {get_gateway(name) for name in names} - {""}
+    return [ALL_DEVICES, *names, *gateways]
+
+
+def _list_stored_tables(snapshot: InternalSnapshot) -> list[str]:
+    """Return the registry's tables that exist. Each is created by its first change."""
+    return [table for table in (DEVICES, LIMITS) if table in snapshot.tables]
+
+
+def _add_change_times(entries: list[RegistryEntry], rows: pa.Table) -> None:
+    """Advance the `changed_at` of each entry to that of its row."""
+    # Creating a datetime is slow, and all rows of an import have the same time, so each time is converted once.
+    encoded = rows["changed_at"].combine_chunks().dictionary_encode(null_encoding="encode")
+    distinct_times = encoded.dictionary.to_pylist()
+
+    for entry, index in zip(entries, encoded.indices.to_pylist(), strict=True):
+        changed_at = distinct_times[index]
+        if changed_at is not None and (entry.changed_at is None or changed_at > entry.changed_at):
+            entry.changed_at = changed_at
+
+
+def _add_values(entries: list[RegistryEntry], rows: pa.Table, table: str) -> None:
+    """Give each entry the values of its row, under the keys that users type."""
+    prefixes = [""] * len(entries)
+    if table == LIMITS:
+        prefixes = [f"{reading}." for reading in rows["reading"].to_pylist()]
+
+    for column in rows.column_names:
+        is_unused = rows[column].null_count == len(entries)
+        if is_unused or column in ("device", "reading", "changed_at"):
+            continue
+
+        key = column.replace("label_", "label.", 1)
+        for entry, prefix, value in zip(entries, prefixes, rows[column].to_pylist(), strict=True):
+            if value:  # An empty string has cleared the value.
+                entry.values[prefix + key] = value
 
 
 def read_registered_names(snapshot: InternalSnapshot) -> set[str]:
     """Return the names of all entries in the registry."""
-    tables = [f"SELECT device FROM {table}_partials" for table in (DEVICES, LIMITS) if table in snapshot.tables]  # noqa: S608
-    return {*snapshot.query(" UNION ALL ".join(tables)).arrow()["device"].to_pylist()} if tables else set()
+    selects = [f"SELECT device FROM {table}_partials" for table in _list_stored_tables(snapshot)]  # noqa: S608 - constants
+    if not selects:
+        return set()  # Nothing has been registered yet.
+
+    rows = snapshot.query(" UNION ALL ".join(selects)).arrow()
+    return set(rows["device"].to_pylist())
 
 
 def get_registry_version(snapshot: InternalSnapshot) -> tuple[int | None, ...]:
     """Return a value that changes whenever the registry changes."""
-    return tuple(map(snapshot.versions.get, (DEVICES, LIMITS)))
+    versions = snapshot.versions
+    return versions.get(DEVICES), versions.get(LIMITS)
 
 
 def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str], Mapping[str, str]]:
@@ -140,13 +174,15 @@ def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str]
         values = by_device.get(device, defaults)
         gateway = get_gateway(device)
         if not gateway:
-            return values
+            return values  # Only a child inherits.
 
         own = entries[device].values if device in entries else {}
         gateway_values = by_device.get(gateway, defaults)
         if may_be_silent(gateway_values) and not is_retired(values):
             own = {**own, "expected": gateway_values["expected"]}
-        return inherit_values(own, entries[gateway].values if gateway in entries else {}, defaults)
+
+        gateway_own = entries[gateway].values if gateway in entries else {}
+        return inherit_values(own, gateway_own, defaults)
 
     return get_values
 
@@ -156,38 +192,57 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
 
     Raise RejectError for an unknown key or an invalid value.
     """
-    devices = []
-    limits: dict[tuple[str, str], dict[str, Any]] = {}
-    labels: dict[str, None] = {}
     existing_labels = get_existing_labels(lake.snapshot())
+    rows = _ChangeRows(now)
     for device, values in changes.items():
-        row = {"device": device, "changed_at": now}
         for key, text in values.items():
-            value = parse_value(device, key, text, existing_labels)
-            if key in DEVICE_FIELDS:
-                row[key] = value
-            elif match := _LABEL.fullmatch(key):
-                labels[match[1]] = None
-                row[f"label_{match[1]}"] = value
-            else:
-                reading, _, setting = key.rpartition(".")
-                limit_row = limits.setdefault(
-                    (device, reading), {"device": device, "reading": reading, "changed_at": now}
-                )
-                limit_row[setting] = value
-        if len(row) > 2:
-            devices.append(row)
-    if len(labels.keys() | existing_labels) > LABELS_MAX:
-        raise LimitError(
-            "labels of devices", len(labels.keys() | existing_labels), LABELS_MAX, "use those that are there"
-        )
-    appends = {}
-    if devices:
-        appends[DEVICES] = pa.Table.from_pylist(devices, devices_schema(labels))
-    if limits:
-        appends[LIMITS] = pa.Table.from_pylist([*limits.values()], limits_schema())
-    if appends:
+            rows.add(device, key, parse_value(device, key, text, existing_labels))
+
+    label_count = len(rows.labels.keys() | existing_labels)
+    if label_count > LABELS_MAX:
+        raise LimitError("labels of devices", label_count, LABELS_MAX, "use those that are there")
+
+    if appends := rows.build_tables():
         lake.write(appends)
+
+
+class _ChangeRows:
+    """The partial rows of one change: one for each device, and one for each of its readings."""
+
+    def __init__(self, changed_at: datetime) -> None:
+        self._changed_at = changed_at
+        self._by_device = defaultdict[str, dict[str, str]](dict)
+        self._by_reading = defaultdict[tuple[str, str], dict[str, str]](dict)
+        self.labels: dict[str, None] = {}
+        """The labels that the change sets, in the order of their columns."""
+
+    def add(self, device: str, key: str, value: str) -> None:
+        if key in DEVICE_FIELDS:
+            self._by_device[device][key] = value
+        elif match := _LABEL.fullmatch(key):
+            label = match[1]
+            self.labels[label] = None
+            self._by_device[device][f"label_{label}"] = value
+        else:
+            reading, _, setting = key.rpartition(".")
+            self._by_reading[device, reading][setting] = value
+
+    def build_tables(self) -> dict[str, pa.Table]:
+        """Return the rows to append, by table."""
+        device_rows = [
+            {"device": device, "changed_at": self._changed_at, **values} for device, values in self._by_device.items()
+        ]
+        limit_rows = [
+            {"device": device, "reading": reading, "changed_at": self._changed_at, **values}
+            for (device, reading), values in self._by_reading.items()
+        ]
+
+        tables = {}
+        if device_rows:
+            tables[DEVICES] = pa.Table.from_pylist(device_rows, devices_schema(self.labels))
+        if limit_rows:
+            tables[LIMITS] = pa.Table.from_pylist(limit_rows, limits_schema())
+        return tables
 
 
 def get_existing_labels(snapshot: InternalSnapshot) -> set[str]:
@@ -200,7 +255,7 @@ def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str
     if key == "expected" and value:
         return _parse_expected(device, value)
     if key in DEVICE_FIELDS or _LABEL.fullmatch(key):
-        return value
+        return value  # These are free text.
 
     match = _READING.fullmatch(key)
     if not match or match[1] == "label":
@@ -208,9 +263,10 @@ def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str
 
     reading, setting = match.groups()
     if not value or setting == "unit":
-        return value
+        return value  # Any setting can be cleared, and a unit is free text.
     if setting == "kind":
         return _parse_kind(reading, value)
+
     _check_limit(key, value)
     return value
 
@@ -239,6 +295,7 @@ def _parse_expected(device: str, value: str) -> str:
         if device == ALL_DEVICES:
             raise RejectError("devices are retired one by one: edgewater devices remove NAME")
         return RETIRED
+
     if value.lower() not in _BOOLEAN_WORDS:
         raise RejectError(f"expected={quote_value(value)} is neither yes nor no")
     return _BOOLEAN_WORDS[value.lower()]

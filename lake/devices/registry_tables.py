@@ -90,12 +90,14 @@ def build_registry_relations(
     A table with the same name hides a view. `device_columns` are the columns of `edgewater_devices`, and `devices` are
     the names of all devices that have readings.
     """
-    schemas = [(DEVICES, devices_schema()), (LIMITS, limits_schema())]
-    relations = [
-        Relation(table, columns_from_schema(schema, table), []) for table, schema in schemas if table not in tables
-    ]
+    relations = []
+    for table, schema in ((DEVICES, devices_schema()), (LIMITS, limits_schema())):
+        if table not in tables:  # Until its first change, an empty relation stands in for the table.
+            relations.append(Relation(table, columns_from_schema(schema, table), []))
+
     seen = pa.table({"device": pa.array(devices, pa.string())})
     relations.append(Relation(_SEEN_DEVICES_TABLE, (Column("device", "string"),), None, rows=seen))
+
     views = {"devices": _devices_sql(get_labels(device_columns)), DEVICE_READINGS: DEVICE_READINGS_SQL}
     unshadowed_views = [(name, sql) for name, sql in views.items() if name not in tables]
     return relations + [Relation(name, (), None, select=sql) for name, sql in unshadowed_views]

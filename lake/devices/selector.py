@@ -124,6 +124,7 @@ def parse_selector(text: str | Sequence[str], known_values: Container[tuple[str,
     first_condition = next((index for index, word in enumerate(words) if "=" in word), len(words))
     names = sorted(set(_NAME.findall(" ".join(words[:first_condition]))))
     values_by_key = _parse_conditions(words[first_condition:], invalid)
+
     if "all" in names or not (names or values_by_key):
         raise RejectError(f"{invalid}; {_FORMS}")
     for name in names:
@@ -138,7 +139,8 @@ def parse_selector(text: str | Sequence[str], known_values: Container[tuple[str,
         if len(values) == 1 and exact:
             conditions.append((key, exact.pop()))
         else:
-            patterns.append((key, tuple(sorted([*map(glob.escape, exact), *(values - exact)]))))
+            any_of = [glob.escape(value) if value in exact else value for value in values]
+            patterns.append((key, tuple(sorted(any_of))))
     return Selector(conditions=tuple(conditions), patterns=tuple(patterns))
 
 
