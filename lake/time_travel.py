@@ -5,36 +5,30 @@ Limits: only the snapshots of the last `snapshots_kept_s` are available.
 
 from __future__ import annotations
 
-import re
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
-from edgewater.text.durations import match_duration
 from lake.snapshot_files import TableVersion
-from lake.timestamps import parse_timestamp
+from lake.timestamps import parse_point_in_time, parse_timestamp
 from lake.transaction_log.log_state import LogState, PublishedSnapshot, TableState
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
-_AGO = re.compile(r"(.*\S)\s+ago", re.IGNORECASE)
-
 
 def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
-    """Parse a transaction number, an ISO 8601 time with a time zone, or a time such as `10 minutes ago`.
+    """Parse a bare number as a transaction, and anything else as a point in time such as `10 minutes ago`.
 
     Relative times count back from `now_us`. Raise RejectError for anything else.
     """
     text = text.strip()
     if text.isdecimal():
         return int(text)
-    if (match := _AGO.fullmatch(text)) and (seconds := match_duration(match[1])) is not None:
-        try:
-            return us_to_datetime(now_us) - timedelta(seconds=seconds)
-        except OverflowError:
-            raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
+
     try:
-        return parse_timestamp(text)
+        return parse_point_in_time(text, us_to_datetime(now_us))
+    except OverflowError:
+        raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
     except RejectError as error:
         if "time zone" in str(error):
             raise

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+import re
+from datetime import UTC, datetime, time, timedelta
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.text.durations import match_duration
 
-__all__ = ["parse_timestamp"]
+__all__ = ["parse_point_in_time", "parse_time_option", "parse_timestamp"]
+
+_DATE = re.compile(r"\d{4}-\d\d-\d\d")
+_AGO = re.compile(r"\sago$", re.IGNORECASE)
+_DAYS_AGO = {"today": 0, "yesterday": 1}
 
 
 def parse_timestamp(value: datetime | str) -> datetime:
@@ -21,3 +27,33 @@ def parse_timestamp(value: datetime | str) -> datetime:
             f"{value.isoformat()} has no time zone; add one: {value.isoformat()}Z as text, or tzinfo=datetime.UTC"
         )
     return value.astimezone(UTC)
+
+
+def parse_point_in_time(text: str, now: datetime) -> datetime:
+    """Parse `2h`, `2h ago`, `today`, `yesterday`, a date or an ISO 8601 time. Days start at midnight UTC.
+
+    Raises:
+        RejectError: `text` has none of these forms.
+        OverflowError: The time is outside the calendar.
+    """
+    text = text.strip()
+    if text in _DAYS_AGO:
+        day = now.astimezone(UTC) - timedelta(days=_DAYS_AGO[text])
+        return datetime.combine(day, time(), UTC)
+
+    age_s = match_duration(_AGO.sub("", text))
+    if age_s is not None:
+        return now - timedelta(seconds=age_s)
+
+    return parse_timestamp(f"{text}T00:00Z" if _DATE.fullmatch(text) else text)
+
+
+def parse_time_option(text: str, now: datetime, option: str = "--since") -> datetime:
+    """Parse the point in time that a command's `option` names. Raise RejectError, with the option, if it is invalid."""
+    argument = f"{option} {quote_value(text)}"
+    try:
+        return parse_point_in_time(text, now)
+    except RejectError as error:
+        raise RejectError(f"{argument}: {error}; or how long ago, as 30min, 2h or 7d") from None
+    except OverflowError:
+        raise RejectError(f"{argument} is before the calendar begins; give less, or leave it out") from None

@@ -214,9 +214,9 @@ def _read_send_intervals(directory: Path) -> dict[str, float]:
 
 
 def _parse_start_time(text: str) -> datetime:
-    from lake.cli.since_option import parse_since
+    from lake.timestamps import parse_time_option
 
-    return parse_since(text, datetime.now(UTC))
+    return parse_time_option(text, datetime.now(UTC))
 
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:

@@ -69,6 +69,7 @@ def add_removal_commands(commands: Any) -> None:
         metavar="PATTERN",
         help="delete only the readings with this name or pattern; may be repeated",
     )
+
     erase = add_subcommand(
         commands,
         "erase",
@@ -77,6 +78,7 @@ def add_removal_commands(commands: Any) -> None:
         "  edgewater devices erase pump-7\n",
     )
     erase.add_argument("device", help="the device's id")
+
     for parser in (delete, erase):
         add_yes_option(parser)
 
@@ -118,8 +120,8 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
 
 
 def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
-    from lake.cli.since_option import parse_since
     from lake.devices.period_deletion import DevicePeriod
+    from lake.timestamps import parse_time_option
 
     devices = _resolve_devices(arguments.dir, arguments.devices)
     names = tuple(arguments.names)
@@ -130,7 +132,7 @@ def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
         raise SettingsError("give both --from and --to; they can be left out only with --name or a pattern of devices")
 
     now = datetime.now(UTC)
-    start, end = parse_since(arguments.start, now, "--from"), parse_since(arguments.end, now, "--to")
+    start, end = parse_time_option(arguments.start, now, "--from"), parse_time_option(arguments.end, now, "--to")
     if start >= end:
         raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
     return DevicePeriod(devices, start, end, names)

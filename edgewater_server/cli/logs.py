@@ -87,9 +87,9 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.since is None:
         _print_lines(read_last_lines(run_dir, services, LINES_SHOWN), width)
     else:
-        from lake.cli.since_option import parse_since
+        from lake.timestamps import parse_time_option
 
-        start = parse_since(arguments.since, datetime.now(UTC)).astimezone()
+        start = parse_time_option(arguments.since, datetime.now(UTC)).astimezone()
         _print_lines(read_lines_since(run_dir, services, f"{start:%Y-%m-%d %H:%M:%S}"), width)
     while arguments.follow:
         _print_lines(follower.poll(), width)
@@ -100,9 +100,9 @@ def _run(arguments: argparse.Namespace) -> int:
 def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
     """Print a device's log. With `--follow`, keep polling while the device is offline."""
     from edgewater.text.escaping import escape_text
-    from lake.cli.since_option import parse_since
+    from lake.timestamps import parse_time_option
 
-    since_s = parse_since(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
+    since_s = parse_time_option(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
     fetch_lines = _choose_log_source(arguments, device)
     last_id = ""
     is_offline = False

@@ -24,7 +24,7 @@ from lake.cli.shared_options import (
     print_json,
     print_table,
 )
-from lake.cli.since_option import parse_since
+from lake.timestamps import parse_time_option
 
 if TYPE_CHECKING:
     from lake.dead_letters.search import DeadLetterFilter
@@ -129,7 +129,7 @@ def _parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
     """Return the filter that the options describe. Raise RejectError if `--since` is invalid."""
     from lake.dead_letters.search import DeadLetterFilter
 
-    since = None if arguments.since is None else parse_since(arguments.since, datetime.now(UTC))
+    since = None if arguments.since is None else parse_time_option(arguments.since, datetime.now(UTC))
     return DeadLetterFilter(arguments.device, arguments.job, since)
 
 

@@ -51,10 +51,10 @@ def add_rerun_command(commands: Any, directory: str) -> None:
 
 
 def _run_backfill(arguments: argparse.Namespace) -> int:
-    from lake.cli.since_option import parse_since
     from lake.commits import open_commits
     from lake.dead_letters.search import summarize_reason
     from lake.location import locate_lake
+    from lake.timestamps import parse_time_option
     from stream_jobs.jobs.loader import load_job
 
     job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)), with_version=True)
@@ -63,7 +63,7 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
             f"job {job.name} has no step with key= or stored=True: SQL tables already include past rows, and other "
             "steps cannot be backfilled; give such a step stored=True and a new table"
         )
-    since = parse_since(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
+    since = parse_time_option(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
         if not arguments.diff:
             register_changed_steps(lake, job)

@@ -12,6 +12,7 @@ import lake
 from edgewater.errors import RejectError
 from edgewater.system.clock import ManualClock
 from lake.time_travel import format_record_time, parse_snapshot_selector
+from lake.timestamps import parse_time_option
 
 NOW_US = 1_790_000_000_000_000
 NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
@@ -22,6 +23,7 @@ NOW = datetime.fromtimestamp(NOW_US / 1e6, UTC)
     [
         ("17", 17),
         (" 17 ", 17),
+        ("20260101", 20260101),
         ("10 minutes ago", NOW - timedelta(minutes=10)),
         ("1 minute ago", NOW - timedelta(minutes=1)),
         ("1.5 h ago", NOW - timedelta(minutes=90)),
@@ -38,19 +40,43 @@ def test_selector_is_parsed_as_a_number_or_a_time(text: str, meant: int | dateti
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("yesterday", "is not a transaction number or a time; write a number, a time like 2026-01-01T00:00Z, or"),
+        ("once", "is not a transaction number or a time; write a number, a time like 2026-01-01T00:00Z, or"),
         ("-1", "is not a transaction number or a time"),
         ("1.5", "is not a transaction number or a time"),
         ("10 months ago", "is not a transaction number or a time"),
         ("99999999999 days ago", "is too long ago"),
         ("999999999 days ago", "is too long ago"),
-        ("2026-01-01", "has no time zone; add one: 2026-01-01T00:00:00Z"),
+        ("2026-01-01T00:00", "has no time zone; add one: 2026-01-01T00:00:00Z"),
         ("", "is not a transaction number or a time"),
     ],
 )
 def test_invalid_selector_is_rejected_with_the_valid_formats(text: str, reason: str) -> None:
     with pytest.raises(RejectError, match=reason):
         parse_snapshot_selector(text, NOW_US)
+
+
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("2h", NOW - timedelta(hours=2)),
+        ("90s AGO", NOW - timedelta(seconds=90)),
+        ("2h\tago", NOW - timedelta(hours=2)),
+        ("today", datetime(2026, 9, 21, tzinfo=UTC)),
+        ("yesterday", datetime(2026, 9, 20, tzinfo=UTC)),
+        ("2026-01-01", datetime(2026, 1, 1, tzinfo=UTC)),
+        (" 2026-01-01T00:00Z ", datetime(2026, 1, 1, tzinfo=UTC)),
+    ],
+)
+def test_at_and_since_read_a_time_alike(text: str, meant: datetime) -> None:
+    assert parse_snapshot_selector(text, NOW_US) == meant
+    assert parse_time_option(text, NOW) == meant
+
+
+def test_time_that_its_zone_moves_out_of_the_calendar_is_rejected() -> None:
+    with pytest.raises(RejectError, match="too long ago"):
+        parse_snapshot_selector("0001-01-01T00:00+01:00", NOW_US)
+    with pytest.raises(RejectError, match="before the calendar begins"):
+        parse_time_option("0001-01-01T00:00+01:00", NOW)
 
 
 def test_record_time_is_formatted_in_utc_even_if_out_of_range() -> None:

@@ -7,9 +7,9 @@ import pytest
 from edgewater.errors import RejectError, SettingsError
 from edgewater.settings.values import convert_setting
 from edgewater.text.durations import parse_duration_seconds
-from lake.cli.since_option import parse_since
 from lake.maintenance.retention_policy import parse_retention
 from lake.time_travel import parse_snapshot_selector
+from lake.timestamps import parse_time_option
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -32,7 +32,7 @@ def test_duration_means_the_same_in_jobs_settings_retention_and_options(text, se
     assert convert_setting(float, "kept_s", text, "here") == seconds
     assert convert_setting(int, "kept_ms", text, "here") == seconds * 1000
     assert parse_retention(f"readings={text}") == {"readings": seconds}
-    assert parse_since(text, NOW) == start
+    assert parse_time_option(text, NOW) == start
     assert parse_snapshot_selector(f"{text} ago", int(NOW.timestamp()) * 10**6) == start
 
 

@@ -16,9 +16,9 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.columns import Column
 from edgewater.protocol.wire import encode_batch, encode_close, encode_columns
 from lake.cli.dead_letters import add_dead_letter_commands
-from lake.cli.since_option import parse_since
 from lake.dead_letters.payload_preview import format_message_preview
 from lake.dead_letters.search import format_payload, summarize_reason
+from lake.timestamps import parse_time_option
 from tests.support.data.landed_lake import EPOCHS, TRACEBACK, landed_lake
 
 _RAW = "--raw into a file or a pipe gives all"
@@ -174,16 +174,16 @@ def test_discard_deletes_the_selection_only_after_a_confirmation(
 
 def test_since_accepts_a_time_or_an_age() -> None:
     now = datetime(2026, 1, 2, tzinfo=UTC)
-    assert parse_since("2h", now) == now - timedelta(hours=2)
-    assert parse_since("30min", now) == parse_since("30 min ago", now) == now - timedelta(minutes=30)
-    assert parse_since("1.5d", now) == now - timedelta(days=1.5)
-    assert parse_since("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
-    assert now - timedelta(days=2) < parse_since("yesterday", now) <= now - timedelta(days=1)
+    assert parse_time_option("2h", now) == now - timedelta(hours=2)
+    assert parse_time_option("30min", now) == parse_time_option("30 min ago", now) == now - timedelta(minutes=30)
+    assert parse_time_option("1.5d", now) == now - timedelta(days=1.5)
+    assert parse_time_option("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
+    assert now - timedelta(days=2) < parse_time_option("yesterday", now) <= now - timedelta(days=1)
     for wrong in ("once", "2026-13-01", "", "5 months"):
         with pytest.raises(RejectError, match=r"--since .*; or how long ago, as 30min, 2h or 7d"):
-            parse_since(wrong, now)
+            parse_time_option(wrong, now)
     with pytest.raises(RejectError, match="before the calendar begins"):
-        parse_since("99999999999d", now)
+        parse_time_option("99999999999d", now)
 
 
 @pytest.mark.parametrize(
