@@ -1,5 +1,6 @@
 """Check a settings file: the services' sections, the mappings, the alarm rules and the secrets that they refer to.
 
+`edgewater check` reports all findings, and `up` rejects a saved file for the first error (see `saved_settings.py`).
 A secret or a certificate that this machine lacks is only a warning, because a CI system does not have them.
 """
 
@@ -12,16 +13,20 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.settings.error_collection import collect_errors, skip_on_error
 from edgewater.settings.loading import load_settings
 from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
+from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.container import is_container
+from edgewater_server.gateway.call_rules import read_call_rules
+from edgewater_server.log_server.settings import check_settings as check_log_settings
 from edgewater_server.mqtt_broker.acl import parse_grants
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack.configuration import StackConfig
-from edgewater_server.stack.settings_check import check_services, errors_in_section
+from edgewater_server.stack.settings_check import errors_in_section, load_sections
 from lake.maintenance.retention_policy import parse_retention
 from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.definition.rules import Mapping
@@ -61,7 +66,7 @@ def check_settings(file: Path | None, host: str) -> CheckedSettings:
         configuration = StackConfig(file)
         checked.document = None if file is None else TomlFile.read(file)
         checked.has_alarm_settings = configuration.has_alarm_settings
-        findings.warnings += check_services(configuration)
+        findings.warnings += _check_services(configuration, host)
 
         with errors_in_section(file, "mqtt"):
             _check_broker(load_settings(MqttSettings, "mqtt", file=file), host)
@@ -78,6 +83,44 @@ def check_settings(file: Path | None, host: str) -> CheckedSettings:
     if checked.document is not None:
         findings.warnings += _describe_absent_secrets(checked.document)
     return checked
+
+
+def _check_services(configuration: StackConfig, host: str) -> list[str]:
+    """Check all but the mappings and alarms. Return warnings, and raise SettingsError for an invalid setting."""
+    file = configuration.file
+    warnings = []
+    with errors_in_section(file, "kafka_client"):
+        warnings = configuration.check()
+    settings = load_sections(file)
+    with errors_in_section(file, "log"):
+        if "log" in settings and not configuration.external_log:
+            check_log_settings(settings["log"])
+
+    for section in ("bridge", "agent", "mapping", "gateway"):
+        _check_mqtt_client(configuration, section)
+    if _starts_controller(settings.get("mqtt", MqttSettings()), host):
+        _check_mqtt_client(configuration, "controller")
+    else:
+        with collect_errors() as errors:
+            _check_mqtt_client(configuration, "controller")
+        warnings += [f"{error} (`up` reads [controller] only if it enrolls devices)" for error in errors]
+
+    with skip_on_error():
+        read_call_rules(file)
+    return warnings
+
+
+def _starts_controller(broker: MqttSettings, requested_host: str) -> bool:
+    is_reachable = is_container() or not is_loopback(requested_host or broker.host)
+    return is_reachable and not broker.identity
+
+
+def _check_mqtt_client(configuration: StackConfig, section: str) -> None:
+    """Check the section of a service that connects to MQTT brokers."""
+    with errors_in_section(configuration.file, section):
+        load_settings(import_settings_class(section), section, file=configuration.file)
+        if urls := configuration.get_value(section, "mqtt"):
+            parse_mqtt_endpoints(urls, f"[{section}] mqtt")
 
 
 def _check_broker(settings: MqttSettings, requested_host: str) -> None:

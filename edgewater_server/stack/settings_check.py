@@ -1,7 +1,6 @@
-"""Validate the settings file of a stack.
+"""Load the settings that `up` itself needs, and give their errors a file and a line.
 
-`up` checks a saved file with `python -m edgewater_server.stack.settings_check FILE`. The check runs in its own process
-because it imports the Python files of the user's alarm receivers.
+The check of a whole file builds on this, and is in `edgewater_server/check/settings.py`.
 """
 
 from __future__ import annotations
@@ -15,9 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from edgewater.cli.error_messages import make_printable
 from edgewater.errors import EdgewaterError, SettingsError, StopError
-from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.settings.display import load_timezone
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import load_settings
@@ -25,13 +22,9 @@ from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.access.proxy import parse_proxy_config
-from edgewater_server.gateway.call_rules import read_call_rules
-from edgewater_server.log_server.settings import check_settings as check_log_settings
 from lake.maintenance.retention_policy import parse_retention
 
-from .configuration import StackConfig
-
-__all__ = ["add_location", "check_bucket", "check_file", "check_services", "errors_in_section", "load_sections"]
+__all__ = ["add_location", "check_bucket", "errors_in_section", "load_sections"]
 
 _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent", "console")
 
@@ -89,45 +82,3 @@ def check_bucket(url: str) -> bool:
     if "problem" in result:
         raise StopError(result["problem"])
     return bool(result["exists"])
-
-
-def check_services(configuration: StackConfig) -> list[str]:
-    """Check all but the mappings and alarms. Return warnings, and raise SettingsError for an invalid setting."""
-    file = configuration.file
-    warnings = []
-    with errors_in_section(file, "kafka_client"):
-        warnings = configuration.check()
-    settings = load_sections(file)
-    with errors_in_section(file, "log"):
-        if "log" in settings and not configuration.external_log:
-            check_log_settings(settings["log"])
-
-    for section in ("bridge", "agent", "mapping", "gateway", "controller"):
-        with errors_in_section(file, section):
-            load_settings(import_settings_class(section), section, file=file)
-            if urls := configuration.get_value(section, "mqtt"):
-                parse_mqtt_endpoints(urls, f"[{section}] mqtt")
-    with skip_on_error():
-        read_call_rules(file)
-    return warnings
-
-
-def check_file(file: Path) -> None:
-    """Raise an EdgewaterError for the first error that `up` or one of its services would find in `file`."""
-    configuration = StackConfig(file)
-    check_services(configuration)
-    if configuration.has_mappings:
-        from stream_jobs.mappings.definition.config import load_mappings
-
-        load_mappings(file)
-    if configuration.has_alarm_settings:
-        from edgewater_server.alarms.definition.config import AlarmConfig
-
-        AlarmConfig(file)
-
-
-if __name__ == "__main__":
-    try:
-        check_file(Path(sys.argv[1]))
-    except EdgewaterError as error:
-        sys.exit(f"edgewater: {make_printable(str(error))}")

@@ -37,15 +37,21 @@ class SettingsFile(WatchedFile):
     when `up` started: the services must agree on them, and a check cannot tell whether they work.
 
     `start_service` is called with "alarms" or "mapping" when the file gets its first rule or mapping. `programs` is
-    given if they follow the list in `[project]`.
+    given if they follow the list in `[project]`. `host` is the `--host` of `up`.
     """
 
     def __init__(
-        self, path: Path, supervisor: Supervisor, start_service: Callable[[str], None], programs: Programs | None = None
+        self,
+        path: Path,
+        supervisor: Supervisor,
+        start_service: Callable[[str], None],
+        programs: Programs | None = None,
+        host: str = "",
     ) -> None:
         super().__init__(path, supervisor, tuple(_RELOADED_TABLES))
         self._start_service = start_service
         self._programs = programs
+        self._host = host
         self._first_tables: dict[str, Any] = {}
         self._stored = Version({})
 
@@ -78,7 +84,7 @@ class SettingsFile(WatchedFile):
             write_copies(self._supervisor.copies_dir / service, version.list_copies())
 
     def check_command(self) -> Sequence[str]:
-        return (sys.executable, "-P", "-m", "edgewater_server.stack.settings_check", str(self.path))
+        return (sys.executable, "-P", "-m", "edgewater_server.check.saved_settings", str(self.path), self._host)
 
     def reload(self) -> None:
         """Start and stop services. Those that run notice by themselves that their copy has changed."""

@@ -228,7 +228,7 @@ class UpCommand:
         if options.config is not None:
             programs = self._programs if options.follows_project else None
             self._reloader.watch(
-                SettingsFile(options.config, stack.supervisor, self._start_configured_service, programs)
+                SettingsFile(options.config, stack.supervisor, self._start_configured_service, programs, options.host)
             )
         if not is_loopback(self._http_host):
             self._log_event(

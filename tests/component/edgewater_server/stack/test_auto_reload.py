@@ -24,10 +24,11 @@ from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files import last_good_files
 from edgewater.system.shared_files.last_good_files import version_of
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.check.saved_settings import check_file
+from edgewater_server.check.settings import check_settings
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import AutoReloader
-from edgewater_server.stack.settings_check import check_file
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import FunctionFile, JobFile, WatchedFile
@@ -441,12 +442,32 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
         ("[[mappings]]\nname = 'a'\npreset = 'numbr'\n", "numbr"),
         ("[[alarms]]\nname = 'a'\n", "one condition"),
         ("[to.me]\n", "needs one of"),
+        ("[mqtt]\ngrants = ['nonsense']\n", "nonsense"),
+        ("[mqtt]\nplain_text_port = 1884\n", "is for devices with a password"),
     ],
 )
 def test_settings_check_finds_an_error_in_any_table(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "plant.toml").write_text(text)
     with pytest.raises(SettingsError, match=words):
         check_file(tmp_path / "plant.toml")
+
+
+def test_saved_settings_are_checked_for_the_host_of_up(tmp_path: Path) -> None:
+    path = tmp_path / "plant.toml"
+    path.write_text("[mqtt]\nplain_text_port = 1884\n")
+    file = SettingsFile(path, Stack(tmp_path).supervisor, print, host="0.0.0.0")
+
+    assert subprocess.run(file.check_command(), check=False).returncode == 0
+
+
+def test_mistake_for_the_controller_rejects_a_file_only_if_up_starts_one(tmp_path: Path) -> None:
+    path = tmp_path / "plant.toml"
+    path.write_text("[controller]\ndevices_max = 'many'\n")
+
+    check_file(path)
+    assert "devices_max" in check_settings(path, "").findings.warnings[0]
+    with pytest.raises(SettingsError, match="devices_max"):
+        check_file(path, "0.0.0.0")
 
 
 def test_copies_are_private_and_last_for_one_run_only(tmp_path: Path) -> None:
