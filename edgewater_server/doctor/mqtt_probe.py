@@ -10,18 +10,29 @@ after RESPONSE_TIMEOUT_S.
 
 from __future__ import annotations
 
-import queue
+import contextlib
+import secrets
+import socket
 import ssl
-from typing import Any
 
+from edgewater.system.network.mqtt_probe_session import ProbeSession
 from edgewater.tls.handshake_errors import ServerRefusedError
-from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
+from edgewater.tls.sockets import start_tls
 
 __all__ = ["probe_broker"]
 
 RESPONSE_TIMEOUT_S = 3.0
 _ECHO_TIMEOUT_S = 1.0
 """A message that has not come back after this long counts as withheld."""
+_VERSION_REFUSED = "answers: Unsupported protocol version"
+_REFUSALS = {
+    0x01: _VERSION_REFUSED,
+    0x02: "answers: Client identifier not valid",
+    0x03: "answers: Server unavailable",
+    0x04: "answers: Bad user name or password",
+    0x05: "answers: Not authorized",
+    0x84: _VERSION_REFUSED,
+}
 
 
 def probe_broker(host: str, port: int, context: ssl.SSLContext | None) -> tuple[bool | None, bool | None, str]:
@@ -30,45 +41,53 @@ def probe_broker(host: str, port: int, context: ssl.SSLContext | None) -> tuple[
     The first two values are None if they could not be determined. Raise ServerRefusedError if `context` refuses the
     broker.
     """
-    events: queue.Queue[tuple[str, Any]] = queue.Queue()
-    client = OneShotMqttClient("edgewater-doctor", context, RESPONSE_TIMEOUT_S)
-    client.on_connect = lambda _c, _u, _flags, reason, _p: events.put(("connected", reason))
-    client.on_disconnect = lambda _c, _u, _flags, reason, _p: events.put(("gone", reason))
-    client.on_subscribe = lambda _c, _u, _id, reasons, _p: events.put(("subscribed", reasons))
-    client.on_message = lambda _c, _u, message: events.put(("message", message.topic))
-    try:
-        client.connect(host, port)
-    except ServerRefusedError:
-        raise
-    except (OSError, ValueError) as error:
-        return (False if isinstance(error, ssl.SSLError) else None), None, str(error)
-    client.loop_start()
-    try:
-        return _run_probe(client, events, client.id)
-    finally:
-        client.disconnect()
-        client.loop_stop()
+    admits, overhears, description = _probe_version(host, port, context, "3.1.1")
+    if description == _VERSION_REFUSED:
+        # A broker that speaks only MQTT 5 may still be open to everyone.
+        return _probe_version(host, port, context, "5")
+    return admits, overhears, description
 
 
-def _run_probe(
-    client: OneShotMqttClient, events: queue.Queue[tuple[str, Any]], topic: str
+def _probe_version(
+    host: str, port: int, context: ssl.SSLContext | None, version: str
 ) -> tuple[bool | None, bool | None, str]:
+    with contextlib.ExitStack() as stack:
+        try:
+            connection = stack.enter_context(socket.create_connection((host, port), RESPONSE_TIMEOUT_S))
+            if context is not None:
+                connection = stack.enter_context(start_tls(connection, context, host, RESPONSE_TIMEOUT_S))
+        except ServerRefusedError:
+            raise
+        except (OSError, ValueError) as error:
+            return (False if isinstance(error, ssl.SSLError) else None), None, str(error)
+
+        session = ProbeSession(connection, version, RESPONSE_TIMEOUT_S)
+        stack.callback(session.disconnect)
+        client_id = f"edgewater-doctor-{secrets.token_hex(6)}"
+        try:
+            if code := session.log_in(client_id):
+                return False, None, _REFUSALS.get(code, f"answers: reason code {code:#x}")
+            overhears, description = _try_overhearing(session, topic=client_id)
+        except TimeoutError:
+            return None, None, f"no answer within {RESPONSE_TIMEOUT_S:g} s"
+        except OSError:
+            return False, None, "refuses the connection"
+        return True, overhears, description
+
+
+def _try_overhearing(session: ProbeSession, topic: str) -> tuple[bool, str]:
     try:
-        kind, reason = events.get(timeout=RESPONSE_TIMEOUT_S)
-        if kind != "connected" or reason.is_failure:
-            return False, None, "refuses the connection" if kind == "gone" else f"answers: {reason}"
-        client.subscribe("#")
-        while (event := events.get(timeout=RESPONSE_TIMEOUT_S))[0] == "message":
-            pass
-    except queue.Empty:
-        return None, None, f"no answer within {RESPONSE_TIMEOUT_S:g} s"
-    if event[0] == "gone" or any(reason_code.is_failure for reason_code in event[1]):
-        return True, False, "refuses to subscribe to #"
-    client.publish(topic, b"?")
+        is_subscribed = session.subscribe("#")
+    except (ConnectionError, ssl.SSLError):
+        is_subscribed = False
+    if not is_subscribed:
+        return False, "refuses to subscribe to #"
+
     try:
-        while (event := events.get(timeout=_ECHO_TIMEOUT_S)) != ("message", topic):
-            if event[0] == "gone":
-                return True, False, "disconnects a client that publishes to a foreign topic"
-    except queue.Empty:
-        return True, False, "withholds other clients' messages"
-    return True, True, "delivers all messages to any client"
+        session.publish(topic, b"?")
+        session.wait_for_message(topic, _ECHO_TIMEOUT_S)
+    except TimeoutError:
+        return False, "withholds other clients' messages"
+    except OSError:
+        return False, "disconnects a client that publishes to a foreign topic"
+    return True, "delivers all messages to any client"
