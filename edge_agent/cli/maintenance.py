@@ -146,10 +146,11 @@ def _add_doctor(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]
 def _doctor(arguments: argparse.Namespace) -> int:
     from edge_agent.install.doctor_checks import evaluate_device
     from edge_agent.install.doctor_probes import collect_device_evidence
-    from edge_agent.install.paths import find_installed_layout
+    from edge_agent.install.paths import find_installed_layout, has_only_user_installation
     from edgewater.text.doctor_findings import format_findings
 
-    layout = find_installed_layout(arguments.user, arguments.root)
+    is_per_user = arguments.user or (arguments.root is None and has_only_user_installation())
+    layout = find_installed_layout(is_per_user, arguments.root)
     evidence = collect_device_evidence(layout)
     findings = list(evaluate_device(evidence))
 

@@ -30,6 +30,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Protocol
 
 import msgspec
@@ -57,7 +58,7 @@ from .sync_check import (
 from .system_clock import read_boot_id
 from .unsynced_rows import ClockRange, correct_rows, flag_rows, format_clock_flag, list_flagged_children
 
-__all__ = ["ClockCorrector", "DeviceClocks", "create_clock_corrector", "release_held_rows"]
+__all__ = ["ClockCorrector", "DeviceClocks", "create_clock_corrector", "read_corrected_time_s", "release_held_rows"]
 
 STEP_US = 100_000
 """A larger change of the offset means that the clock was stepped. A smaller one is noise from reading two clocks."""
@@ -135,7 +136,10 @@ class _BootClockRecord(msgspec.Struct, frozen=True):
 
 
 def _load_record(spool: Spool) -> _BootClockRecord | None:
-    text = spool.properties(_PROPERTY).get(_PROPERTY)
+    return _decode_record(spool.properties(_PROPERTY).get(_PROPERTY))
+
+
+def _decode_record(text: str | None) -> _BootClockRecord | None:
     if text is None:
         return None
     try:
@@ -143,6 +147,18 @@ def _load_record(spool: Spool) -> _BootClockRecord | None:
     except DECODE_ERRORS as error:
         log.warning("the clock state in the spool cannot be read (%s); flagged rows are sent uncorrected", error)
         return None
+
+
+def read_corrected_time_s(spool_folder: Path, clocks: DeviceClocks) -> float | None:
+    """Return the time that a new row would get from the CA's clock, or None if rows are not being corrected."""
+    from edge_agent.spool.inspection import read_properties  # A running agent does not need this module.
+
+    record = _decode_record(read_properties(spool_folder, _PROPERTY).get(_PROPERTY))
+    if record is None or record.boot != clocks.boot or not record.is_provisional or record.set_offset_us is None:
+        return None
+    if abs(clocks.offset_us() - record.clock_offset_us) > SLACK_US:
+        return None  # The clock has been set since the agent last ran.
+    return (record.set_offset_us + clocks.since_boot_us()) / 1e6
 
 
 def release_held_rows(spool: Spool) -> None:

@@ -78,6 +78,8 @@ class DeviceEvidence:
     program_time_s: float
     """When the program was installed. A correct clock cannot be earlier than this."""
     bridge_time_s: float | None = None
+    corrected_time_s: float | None = None
+    """The time that rows get instead of `time_s`, while the agent corrects them by the server's clock."""
     synchronized: bool | None = None
     disk_free_bytes: int = 0
     disk_problem: str = ""
@@ -140,6 +142,9 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
 
 def _check_clock(evidence: DeviceEvidence) -> Finding:
     fix = "sudo timedatectl set-ntp true"
+    if _has_corrected_times(evidence):
+        return Finding("clock", "warn", "not set, but the agent corrects the rows' times by the server's clock", fix)
+
     if evidence.bridge_time_s is not None:
         skew_s = evidence.time_s - evidence.bridge_time_s
         text = f"{abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} the bridge's"
@@ -154,6 +159,13 @@ def _check_clock(evidence: DeviceEvidence) -> Finding:
     return Finding(
         "clock", "ok", "synchronized" if evidence.synchronized else "plausible; no bridge to compare it with"
     )
+
+
+def _has_corrected_times(evidence: DeviceEvidence) -> bool:
+    """Return True if the agent corrects the rows' times, and no bridge contradicts the result."""
+    if evidence.corrected_time_s is None:
+        return False
+    return evidence.bridge_time_s is None or abs(evidence.corrected_time_s - evidence.bridge_time_s) < CLOCK_SKEW_FAIL_S
 
 
 def _check_disk(evidence: DeviceEvidence) -> Finding:

@@ -20,9 +20,12 @@ import stat
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from edge_agent.clock.correction import read_corrected_time_s
+from edge_agent.clock.system_clock import LinuxClocks
 from edge_agent.settings import AgentSettings, default_device_name
 from edge_agent.spool.inspection import SpoolBacklog, read_spool
 from edge_agent.spool_file import FILE_NAME
@@ -80,6 +83,8 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
     trial = launch.read_trial(layout.resolve(layout.program))
     problem, view = _probe_spool(spool)
     state, restarts = _probe_systemd_unit(layout)
+    may_correct = view is not None and settings.clock_wait_s > 0
+
     return DeviceEvidence(
         device=device,
         systemctl=layout.systemctl,
@@ -89,6 +94,7 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         time_s=time.time(),
         program_time_s=layout.resolve(layout.launcher).stat().st_mtime,
         bridge_time_s=bridge_time_s,
+        corrected_time_s=read_corrected_time_s(spool, LinuxClocks()) if may_correct else None,
         synchronized=_is_clock_synchronized(),
         identity="" if folder is None else str(folder),
         **_probe_certificate(folder),
@@ -200,31 +206,16 @@ def _refuses_deployment_topics(
     Mosquitto accepts every subscription, and says that it drops a message only in MQTT 5, which not all brokers speak.
     """
     for version in ("5", "3.1.1"):
-        events: queue.Queue[ConnectionEvent] = queue.Queue()
-        connection = UplinkConnection(
-            url,
-            client_id=f"edgewater-doctor-{secrets.token_hex(4)}",
-            topic=topics.DESIRED_TOPIC_PREFIX + device,
-            deliver=events.put,
-            queued_bytes_max=0,
-            version=version,
-            tls=context,
-            proxy=proxy,
-        )
-        connection.start()
-        try:
-            event = _wait_for_event(
-                events, lambda event: isinstance(event, (Connected, Disconnected)), CONNECT_TIMEOUT_S
-            )
+        topic = topics.DESIRED_TOPIC_PREFIX + device
+        with _connect(url, topic, version, context, proxy) as (event, events):
             if isinstance(event, Connected):
+                connection = event.connection
                 connection.has_room()  # There is none, so the PUBACK causes an event.
                 connection.publish(topics.REPORTED_TOPIC_PREFIX + device, b"")
                 answer = _wait_for_event(events, lambda event: isinstance(event, (SendQueueReady, Disconnected)))
                 return bool(connection.refused) or isinstance(answer, Disconnected)
             if isinstance(event, Disconnected) and event.reason.startswith("subscription to"):
                 return True
-        finally:
-            connection.close()
     return False
 
 
@@ -398,26 +389,16 @@ def _probe_mqtt_session(
     url: str, settings: AgentSettings, device: str, context: ssl.SSLContext | None, *, ask: bool
 ) -> tuple[str, bool | None, float | None]:
     """Return the broker's reason for rejecting this device (or ""), whether a bridge answered, and its time."""
-    events: queue.Queue[ConnectionEvent] = queue.Queue()
-    connection = UplinkConnection(
-        url,
-        client_id=f"edgewater-doctor-{secrets.token_hex(4)}",
-        topic=topics.ack_topic(device),
-        deliver=events.put,
-        queued_bytes_max=1 << 16,
-        version=settings.mqtt_version,
-        tls=context,
-        proxy=parse_proxy(settings.proxy),
-    )
-    connection.start()
-    try:
-        event = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)), CONNECT_TIMEOUT_S)
+    proxy = parse_proxy(settings.proxy)
+    with _connect(url, topics.ack_topic(device), settings.mqtt_version, context, proxy) as (event, events):
         if not isinstance(event, Connected):
             return (event.reason if isinstance(event, Disconnected) else "no answer to CONNECT"), None, None
         if not ask:
             return "", None, None
+
         nonce = acknowledgements.make_visitor_nonce()
-        connection.publish(topics.hello_topic(device), acknowledgements.encode(acknowledgements.make_hello(nonce, ())))
+        hello = acknowledgements.make_hello(nonce, ())
+        event.connection.publish(topics.hello_topic(device), acknowledgements.encode(hello))
         answer = _wait_for_event(events, lambda event: _parse_acknowledgement(event, nonce) is not None)
         acknowledgement = None if answer is None else _parse_acknowledgement(answer, nonce)
         return (
@@ -425,6 +406,29 @@ def _probe_mqtt_session(
             acknowledgement is not None,
             None if acknowledgement is None or not acknowledgement.time_us else acknowledgement.time_us / 1e6,
         )
+
+
+@contextmanager
+def _connect(
+    url: str, topic: str, version: str, context: ssl.SSLContext | None, proxy: HttpProxy | None
+) -> Iterator[tuple[ConnectionEvent | None, queue.Queue[ConnectionEvent]]]:
+    """Connect and subscribe with the agent's own client. Yield the outcome (None after a timeout) and later events."""
+    events: queue.Queue[ConnectionEvent] = queue.Queue()
+    connection = UplinkConnection(
+        url,
+        client_id=f"edgewater-doctor-{secrets.token_hex(4)}",
+        topic=topic,
+        deliver=events.put,
+        queued_bytes_max=0,
+        version=version,
+        tls=context,
+        proxy=proxy,
+    )
+
+    connection.start()
+    try:
+        outcome = _wait_for_event(events, lambda event: isinstance(event, (Connected, Disconnected)), CONNECT_TIMEOUT_S)
+        yield outcome, events
     finally:
         connection.close()
 

@@ -27,7 +27,15 @@ from edgewater.errors import SettingsError, StopError
 from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES, ONCE
 from .steps import is_systemd_running
 
-__all__ = ["UNIT", "USER", "InstallLayout", "find_installed_layout", "system_layout", "user_layout"]
+__all__ = [
+    "UNIT",
+    "USER",
+    "InstallLayout",
+    "find_installed_layout",
+    "has_only_user_installation",
+    "system_layout",
+    "user_layout",
+]
 
 USER = "edgewater"
 UNIT = "edgewater-agent.service"
@@ -185,6 +193,14 @@ def user_layout(environment: Mapping[str, str], user_id: int) -> InstallLayout:
         wanted_by=units / "default.target.wants",
         system=False,
     )
+
+
+def has_only_user_installation() -> bool:
+    """Return True if this user has installed an agent, and the system has none."""
+    try:
+        return not system_layout().installed and user_layout(os.environ, os.getuid()).installed
+    except SettingsError:
+        return False  # The user has no home folder.
 
 
 def find_installed_layout(user: bool, root: Path | None) -> InstallLayout:

@@ -139,8 +139,8 @@ which health check to use (start with status):
   alarms list      Which alarm rules have fired?
   lake status      Up to when is each device's data complete?
   check            Do the project's files have mistakes?
-  doctor           What is wrong with this installation?
-  agent doctor     What is wrong with this device? (run it on the device)
+  doctor           What is wrong with this server or device?
+  agent doctor     What is wrong with the agent that is installed here?
   lake doctor      Are the tables damaged, and can they be repaired?
   cluster status   Are Kafka's nodes and replicas healthy?
   shards status    Is the load spread evenly across partitions?

@@ -17,6 +17,7 @@ from collections.abc import Callable
 
 from edgewater.errors import StopError
 from edgewater.import_guard import import_own_package
+from edgewater.server_packages import is_left_out
 from edgewater.system.processes.service_environment import apply_log_format, discard_health_address, start_health_server
 from edgewater.system.processes.stop_signals import accept_interrupt, exit_on_sigterm, record_ctrl_c
 from edgewater.text.escaping import escape_lines, log_to_stderr
@@ -59,6 +60,8 @@ _LINUX_ONLY = (
 """These are refused before they start. Any other command says the same once it meets something that is missing."""
 _FIND_THEIR_PROJECT = ("up", "check")
 """These also load the project's files, and report an unused settings file themselves."""
+_DEVICE_GROUPS = {"check": "functions", "doctor": "agent"}
+"""A device's installation lacks the server's packages, so there these commands mean the subcommands of these groups."""
 _EXIT_INTERRUPTED = 130
 _SYNONYMS = {
     "up": "start run serve server launch begin stack",
@@ -178,6 +181,9 @@ def run(words: list[str]) -> int:
     if name not in COMMANDS:
         _print_error(_unknown_command_message(name))
         return EXIT_USAGE
+    if name in _DEVICE_GROUPS and is_left_out(COMMANDS[name][0]) and "--security" not in rest:
+        name, rest = _DEVICE_GROUPS[name], [name, *rest]
+
     debug = "--debug" in words
     _configure_logging(debug)
     label_stdout_errors()

@@ -38,6 +38,7 @@ def add_doctor_command(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Checks whether the services in a directory are healthy, and whether the Kafka, MQTT brokers and bucket in the "
         "settings accept their credentials; that works before anything is started. "
+        "On a device, the installed command runs `edgewater agent doctor` instead. "
         "With --security it inspects the actual listeners, "
         "TLS settings, permissions and keys, and grades them against the OWASP IoT Top 10, with evidence and a fix for "
         "each finding. Exit status: 0 if the services are healthy (--security: if no check failed), otherwise 1."

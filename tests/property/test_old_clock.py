@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from edge_agent.clock.ca_time import INTERVAL_S, CaTime
-from edge_agent.clock.correction import ClockCorrector, create_clock_corrector
+from edge_agent.clock.correction import ClockCorrector, create_clock_corrector, read_corrected_time_s
 from edge_agent.clock.sync_check import EARLIEST_US, ClockEvidence
+from edge_agent.spool.inspection import find_spool_folders
 from edge_agent.spool.spool import Spool
 from edgewater.errors import RetryError
 from tests.support.fakes.clock_harness import DAY_S, JITTER_US, WAIT_S, ClockHarness
@@ -108,6 +109,16 @@ def test_reliable_clock_is_not_overruled_by_a_ca_that_is_ahead(site: Site, sourc
     site.clocks.synchronised = source == "service"
     site.clocks.has_synchronized_host = source == "host"
     assert site.measure_and_send() == {"right": 3}
+
+
+def test_doctor_reads_the_true_time_from_the_spool_only_while_rows_are_corrected(site: Site, tmp_path: Path) -> None:
+    site.boot(3 * DAY_US)
+    assert site.measure_and_send() == {"right": 3}
+    (spool,) = find_spool_folders(tmp_path)
+    assert read_corrected_time_s(spool, site.clocks) == pytest.approx(site.clock.time_us() / 1e6, abs=1)
+
+    site.clocks.set()
+    assert read_corrected_time_s(spool, site.clocks) is None
 
 
 def test_plausible_clock_is_trusted_without_a_warning_if_only_the_ca_is_down(site: Site) -> None:

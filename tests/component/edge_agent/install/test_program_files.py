@@ -77,6 +77,18 @@ def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path:
     assert "pip install '.[all]'" in result.stderr
 
 
+def test_check_on_a_device_loads_a_function_file(device: Path, tmp_path: Path) -> None:
+    (tmp_path / "pump.py").write_text("import no_such_driver\n")
+    result = run_on(device, "check", "pump.py", cwd=tmp_path)
+    assert result.returncode == 1
+    assert "no_such_driver" in result.stderr
+
+
+def test_doctor_on_a_device_looks_for_the_agent(device: Path, tmp_path: Path) -> None:
+    assert "no agent is installed here" in run_on(device, "doctor", "--root", str(tmp_path), cwd=tmp_path).stderr
+    assert "is not installed on a device" in run_on(device, "doctor", "--security", cwd=tmp_path).stderr
+
+
 def test_wheel_declares_extras_only_if_it_has_the_server_packages(device: Path, tmp_path: Path) -> None:
     whole = zipfile.Path(program_files.write_wheel(program_files.running_program(), "edgewater", tmp_path))
     (dist_info,) = (path for path in whole.iterdir() if path.name.endswith(".dist-info"))
