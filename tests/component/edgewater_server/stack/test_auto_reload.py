@@ -442,7 +442,7 @@ def test_broken_receiver_or_settings_never_reach_the_alarms_process(world: World
         ("[[mappings]]\nname = 'a'\npreset = 'numbr'\n", "numbr"),
         ("[[alarms]]\nname = 'a'\n", "one condition"),
         ("[to.me]\n", "needs one of"),
-        ("[mqtt]\ngrants = ['nonsense']\n", "nonsense"),
+        ("[mqtt]\ngrants = 'nonsense'\n", "nonsense"),
         ("[mqtt]\nplain_text_port = 1884\n", "is for devices with a password"),
     ],
 )
