@@ -77,6 +77,7 @@ def backtest_rules(
             occurrences += replay_silent_reading(snapshot, alarm, device_details, since, send_intervals)
         elif alarm.kind == RuleKind.NO_DATA:
             occurrences += _replay_silence(snapshot, alarm, device_details, since)
+
     for periods in histories:
         occurrences += [alarm for alarm in list_alarms_in(periods, now) if alarm.until is None or alarm.until > since]
     return sorted(occurrences, key=lambda occurrence: occurrence.since)

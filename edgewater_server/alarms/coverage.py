@@ -207,7 +207,7 @@ class CoverageMeter:
     ) -> None:
         coverage.exclude(Gap.NOT_EXPECTED, [name for name in coverage.watched if may_be_silent(self._devices[name])])
         if rule.reading:
-            return
+            return  # The rest concerns the silence of a whole device.
 
         # A device that the rule names is expected, even if it has never been seen.
         for name in rule.watches.literal_names.difference(self._devices):

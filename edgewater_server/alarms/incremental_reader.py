@@ -56,9 +56,10 @@ class IncrementalReader:
         """Return True if the table may have new rows."""
         if self.table not in snapshot.tables:
             return False
-        has_new_files = not self._read_files.issuperset(snapshot.files(self.table))
-        if has_new_files or snapshot.list_uncommitted_files(self.table) == self._uncommitted_names:
-            return has_new_files
+        if not self._read_files.issuperset(snapshot.files(self.table)):
+            return True
+        if snapshot.list_uncommitted_files(self.table) == self._uncommitted_names:
+            return False
         return snapshot.uncommitted_rows(self.table) is not None
 
     def select_new(
@@ -71,11 +72,11 @@ class IncrementalReader:
         """
         if self.table not in snapshot.tables:
             return
+
         files = snapshot.files(self.table)
         if self.has_changed(snapshot):
-            relation = snapshot.relation_with_files(
-                self.table, [file for file in files if file not in self._read_files]
-            )
+            new_files = [file for file in files if file not in self._read_files]
+            relation = snapshot.relation_with_files(self.table, new_files)
             if has_positions:
                 yield from self._select(relation, columns, f"(m.seq IS NULL OR r.seq > m.seq) {suffix}", source)
             else:
@@ -83,6 +84,7 @@ class IncrementalReader:
                     relation = replace(relation, rows=appended)
                 sql = f"SELECT {columns} FROM {self._format_source(source)} r WHERE true {suffix}"  # noqa: S608 - the caller's
                 yield from stream_query_batches([relation], sql)
+
         self._read_files = {*files}
         self._note_uncommitted(snapshot)
 

@@ -81,28 +81,37 @@ class Occurrence:
             "unit": get_reading_setting(details, self.alarm.stream, self.reading, "unit"),
             **self.more,
         }
-        unit = " {unit}" if fields["unit"] else ""
-        if self.site:
-            subject = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"
-            headline = f"{subject} since {{since}}"
-        elif self.alarm.text and (self.reading or not self.alarm.reading):  # It would misname a silent gateway.
-            headline = subject = self.alarm.text
-        elif self.alarm.kind == RuleKind.NO_DATA:
-            subject = "{name}: {reading} silent" if self.reading else "{name}: silent"
-            headline = f"{subject} since {{since}}"
-        elif self.alarm.equals:
-            headline = subject = "{name}: {reading} is {value}"
-        elif self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
-            limit = f"{'above' if self.value > self.bound else 'below'} {{bound}}{unit}"
-            headline = f"{{name}}: {{reading}} {{value}}{unit}, {limit}"
-            subject = f"{{name}}: {{reading}} {limit}"
-        else:
-            subject = f"{{name}}: {sanitize_field(self.alarm.name)}"
-            headline = subject if self.value is None else f"{subject}, {{value}}{unit}"
+        headline, subject = self._choose_templates(has_unit=bool(fields["unit"]))
+
         critical = "[critical] " if self.alarm.severity == "critical" else ""
         sanitize = _sanitize_problem if self.alarm.kind == RuleKind.PROBLEM else sanitize_field
         text = critical + fill_template(headline, fields, sanitize).strip()
         return text, fill_template(subject, fields, sanitize).strip()
+
+    def _choose_templates(self, *, has_unit: bool) -> tuple[str, str]:
+        """Return the templates of the first text and of the subject."""
+        if self.site:
+            subject = f"{self.alarm.together.removeprefix('label.').capitalize()} {{site}}: silent as a whole"
+            return f"{subject} since {{since}}", subject
+        if self.alarm.text and (self.reading or not self.alarm.reading):  # It would misname a silent gateway.
+            return self.alarm.text, self.alarm.text
+        if self.alarm.kind == RuleKind.NO_DATA:
+            subject = "{name}: {reading} silent" if self.reading else "{name}: silent"
+            return f"{subject} since {{since}}", subject
+        if self.alarm.equals:
+            subject = "{name}: {reading} is {value}"
+            return subject, subject
+
+        unit = " {unit}" if has_unit else ""
+        if self.alarm.kind == RuleKind.THRESHOLD and self.value is not None and self.bound is not None:
+            side = "above" if self.value > self.bound else "below"
+            limit = f"{side} {{bound}}{unit}"
+            return f"{{name}}: {{reading}} {{value}}{unit}, {limit}", f"{{name}}: {{reading}} {limit}"
+
+        subject = f"{{name}}: {sanitize_field(self.alarm.name)}"
+        if self.value is None:
+            return subject, subject
+        return f"{subject}, {{value}}{unit}", subject
 
 
 def format_alarm_time(at: datetime, zone: tzinfo | None) -> str:

@@ -86,8 +86,11 @@ def _find_end_s(period: Period, now_s: float) -> float:
     end_s = period.end_s + rule.ends_after_s
     if rule.hours is None or period.end_s > now_s:
         return end_s
-    changes = rule.hours.list_changes(to_datetime(period.end_s), to_datetime(end_s))
-    return next((at.timestamp() for at, is_active in changes if not is_active), end_s)
+
+    for at, is_active in rule.hours.list_changes(to_datetime(period.end_s), to_datetime(end_s)):
+        if not is_active:
+            return at.timestamp()
+    return end_s
 
 
 def _build_occurrence(period: Period, now_s: float) -> Occurrence:

@@ -71,7 +71,9 @@ class _Tracked(msgspec.Struct):
         """The name that problems have in common if they may share an alarm."""
         if self.key.endswith(":dropped"):
             return self.key  # Its alarm lasts an hour, and would hide the device's next problems.
-        return "damage:" if self.key.startswith("damage:") else self.family or self.key
+        if self.key.startswith("damage:"):
+            return "damage:"
+        return self.family or self.key
 
 
 class _Stack:
@@ -101,11 +103,13 @@ class _Stack:
     def explain_unwatched(self, rule: AlarmRule, device: str, *, is_silence: bool) -> str | None:
         """Return why the rule leaves out a problem of `device`, or None if it does not."""
         if not device:
-            return None
+            return None  # Every rule watches the server.
         details = self._device_details(device)
         if not rule.watches(device, details) or (is_silence and self._has_silence_rule(device)):
             return NOT_WATCHED
-        return NOT_EXPECTED if is_silence and may_be_silent(details) else None
+        if is_silence and may_be_silent(details):
+            return NOT_EXPECTED
+        return None
 
     def _has_silence_rule(self, device: str) -> bool:
         names = (device, *self._children.get(device, ()))  # A rule that watches a child also watches its gateway.
@@ -131,7 +135,7 @@ class _Stack:
         if (device := self.devices.get(tracked.device)) is None:
             return self._is_list_complete and not self._disconnected
         if device["ended"]:
-            return True
+            return True  # A device that has shut down cleanly has no problems.
         if tracked.is_silence:
             # A bridge that has just started does not call any device silent yet.
             return abs(device["seen_at"] - tracked.since.timestamp()) > 1
@@ -204,13 +208,13 @@ class ProblemEvaluator:
             ends |= dict.fromkeys(alarms, (self._timeline.now, OUTSIDE_HOURS))
             alarms = {}
 
-        ended = [
-            Occurrence(rule, device, reading, until, until, reason=reason)
-            for (device, reading), (until, reason) in ends.items()
-            if (device, reading) not in alarms
-        ]
-        raised = self._raise_due(rule, followed.values(), stack) if rule.is_active_at(self._timeline.now) else []
-        return [*alarms.values(), *ended, *raised]
+        occurrences = list(alarms.values())
+        for (device, reading), (until, reason) in ends.items():
+            if (device, reading) not in alarms:
+                occurrences.append(Occurrence(rule, device, reading, until, until, reason=reason))
+        if rule.is_active_at(self._timeline.now):
+            occurrences += self._raise_due(rule, followed.values(), stack)
+        return occurrences
 
     def _start_tracking(self, rule: AlarmRule, problem: Condition) -> _Tracked:
         now_s = self._timeline.steady.timestamp()
@@ -240,7 +244,9 @@ class ProblemEvaluator:
             return None
         now_s = self._timeline.steady.timestamp()
         absent_s = now_s - self._cleared_s.setdefault((rule.name, tracked.key), now_s)
-        return (now - timedelta(seconds=absent_s), None) if absent_s >= rule.ends_after_s else None
+        if absent_s < rule.ends_after_s:
+            return None
+        return now - timedelta(seconds=absent_s), None
 
     def _raise_due(self, rule: AlarmRule, followed: Iterable[_Tracked], stack: _Stack) -> list[Occurrence]:
         """Give each problem that has lasted an alarm, and return the new alarms."""
@@ -261,11 +267,11 @@ class ProblemEvaluator:
 
     def _note_changes(self) -> None:
         now_s = self._timeline.steady.timestamp()
-        entries = {
-            f"problem {msgspec.json.encode(key).decode()}": msgspec.msgpack.encode(tracked)
-            for key, tracked in self._tracked.items()
-            if tracked.alarm is not None or now_s - tracked.noticed_s >= _STORED_AFTER_S
-        }
+        entries = {}
+        for key, tracked in self._tracked.items():
+            if tracked.alarm is not None or now_s - tracked.noticed_s >= _STORED_AFTER_S:
+                entries[f"problem {msgspec.json.encode(key).decode()}"] = msgspec.msgpack.encode(tracked)
+
         self._changes |= {name: value for name, value in entries.items() if self._stored.get(name) != value}
         self._changes |= dict.fromkeys(self._stored.keys() - entries.keys(), TOMBSTONE)
         self._stored = entries

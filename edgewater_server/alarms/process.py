@@ -69,6 +69,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
             from edgewater_server.alarms.standby.group_ownership import GroupOwnership
 
             ownership = GroupOwnership(log, links)
+
         try:
             _AlarmProcess(rules_file, directory, lake, ownership, status, stopping, links=links).run()
         finally:
@@ -154,6 +155,7 @@ class _AlarmProcess:
             if role is Role.STANDBY and not has_stood_by:
                 _log.info("another service runs the alarms; this one stands by")
                 has_stood_by = True
+
             with self._links.watch():
                 self._rules_file.reload()
             with self._lock:
@@ -176,6 +178,7 @@ class _AlarmProcess:
                 return "another alarm service has written to the lake"
             except RetryError as error:
                 self._report_lake_failure(error)
+
         try:
             with self._links.watch():
                 service.close()
@@ -192,6 +195,7 @@ class _AlarmProcess:
             with self._lock:
                 self._outage.note_success(service.rules)
         self._failed_s = None
+
         self._fields = self._rule_watch.add_fields(service.get_status_fields())
         if self._ownership.problem != self._ownership_problem and self._ownership.problem:
             _log.warning("this service runs without having been chosen: %s", self._ownership.problem)
@@ -201,6 +205,7 @@ class _AlarmProcess:
             notice = Notice(level="warning", kind="standby", name="alarms", text=text)
             self._fields["notices"] = [notice, *self._fields["notices"]]
         self._write_ready_status()
+
         for _ in range(_POLLS_PER_INTERVAL):
             if self._stopping.wait(INTERVAL_S / _POLLS_PER_INTERVAL) or service.has_work():
                 break
@@ -214,6 +219,7 @@ class _AlarmProcess:
         if is_persistent and waiting_for != self._fields.get("waiting_for"):
             _log.warning("alarm evaluation is delayed: %s", error)
             self._fields["waiting_for"] = waiting_for
+
         if is_persistent:
             if not self._ownership.is_standby:
                 with self._lock:
@@ -225,9 +231,8 @@ class _AlarmProcess:
 
     def _write_ready_status(self) -> None:
         # A failing receiver or rule does not keep the service from evaluating the others.
-        self._write_status(
-            AlarmsStatus(**self._fields, ready=True, state="waiting" if self._fields["waiting_for"] else "running")
-        )
+        state = "waiting" if self._fields["waiting_for"] else "running"
+        self._write_status(AlarmsStatus(**self._fields, ready=True, state=state))
 
     def _write_standby_status(self, state: str) -> None:
         status = AlarmsStatus(

@@ -108,6 +108,7 @@ class AlarmService:
         self._calls = CallQueue(directory, self._clock)
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
+
         self._is_loaded = False
         self._changed_at = self._first_run_at = self._timeline.now
         self._trouble_since: dict[str, datetime] = {}
@@ -128,16 +129,18 @@ class AlarmService:
         """Restore all state from the lake."""
         stored = self._state_store.load()
         snapshot = self._state_store.snapshot()
-        first_run_at = stored["process", "began"].get("began")
-        self._first_run_at = self._first_run_at if first_run_at is None else msgspec.msgpack.decode(first_run_at)
+        if first_run_at := stored["process", "began"].get("began"):
+            self._first_run_at = msgspec.msgpack.decode(first_run_at)
         if changed_at := stored["process", "changed"].get("changed"):
             self._changed_at = max(self._changed_at, msgspec.msgpack.decode(changed_at))
+
         self._thresholds = ThresholdEvaluator(stored, self._timeline)
         self._timeline.load(stored, self._thresholds.last_seqs)
         self._no_data = NoDataEvaluator(stored, self._timeline)
         self._silent_readings = SilentReadingEvaluator(stored, self._timeline)
         self._queries = QueryEvaluator(stored, self._timeline, self._clock)
         self._problems = ProblemEvaluator(stored, self._timeline)
+
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
         self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
@@ -155,6 +158,7 @@ class AlarmService:
         self._expected = (entries.keys() - {ALL_DEVICES}).union(
             *(rule.watches.literal_names for rule in rules.alarms.values())
         )
+
         self._tracker.set_rules(rules, self._device_details, now)
         self._thresholds.set_rules(rules.alarms.values(), self._device_details, entries)
         self._share_thresholds(entries)
@@ -162,11 +166,11 @@ class AlarmService:
         self._no_data.set_alarms(silences)
         self._silent_readings.set_rules(rules.alarms.values(), silences)
         self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding(RuleKind.QUERY))
+
         self._home_assistant = None
         if rules.home_assistant is not None:
-            self._home_assistant = HomeAssistantPublisher(
-                rules.home_assistant, rules.receivers[HOME_ASSISTANT].places[0], now, self._clock
-            )
+            prefix = rules.receivers[HOME_ASSISTANT].places[0]
+            self._home_assistant = HomeAssistantPublisher(rules.home_assistant, prefix, now, self._clock)
 
     def _share_thresholds(self, registry: Mapping[str, RegistryEntry]) -> None:
         """Tell the stack's workers which values to write without delay."""
@@ -188,18 +192,24 @@ class AlarmService:
         now = self._read_clock()
         self._state_store.snapshot()  # Every later snapshot then includes this process's own commits.
         self._is_loaded = False  # After any failure below, the state is reloaded from the lake.
-        document = self._read_stack_status() if self._clock.monotonic_s() >= self._next_status_check_s else None
-        if document is not None:
+
+        document = None
+        if self._clock.monotonic_s() >= self._next_status_check_s:
+            document = self._read_stack_status()
             offsets = {number: partition["offset"] or 0 for number, partition in document["partitions"].items()}
             self._lake.expect_offsets(DEFAULT_JOB, offsets)
         snapshot = self._lake.snapshot()
         self._readings_version = self._thresholds.get_input_version(snapshot)
         if get_registry_version(snapshot) != self._registry_version:
             self._apply_registry(snapshot, now)
+
         self._sender.collect_outcomes(self._outbox, now)
-        committed_until = None if document is None else self._evaluate_periodic_rules(document, snapshot, now)
+        committed_until = None
+        if document is not None:
+            committed_until = self._evaluate_periodic_rules(document, snapshot, now)
         for evaluation in self._thresholds.evaluate(snapshot, committed_until):
             self._tracker.update_series(evaluation, now)
+
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, self._outbox, now)
         if self._home_assistant is not None and document is not None:
@@ -209,6 +219,7 @@ class AlarmService:
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
         self._calls.update(self.rules, self._tracker.events, snapshot, now)
+
         self._commit_changes(everything=self._committed_transaction != self._state_store.transaction)
         self._state_store.check_not_taken()  # Retries and exported rows are sent without a commit.
         self._calls.start_attempts()
@@ -234,6 +245,7 @@ class AlarmService:
         disconnected = list_disconnected_services(document)
         update_send_intervals(self._send_intervals, document["devices"]["devices"])
         committed_until = None if disconnected else self._get_committed_until(document, now)
+
         silences = self._no_data.evaluate(document, alarms, self._device_details, self._expected)
         silences += self._silent_readings.evaluate(
             snapshot, allow_for_workers(document, committed_until), self._no_data.sightings, self._device_details
@@ -242,12 +254,14 @@ class AlarmService:
         tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
         problem_alarms = self._problems.evaluate(document, self.rules, self._device_details, tracker.is_holding)
         tracker.update_kind(RuleKind.PROBLEM, problem_alarms, now)
+
         if self._alarms_table_version != snapshot.versions.get(ALARMS):
             self._alarms_table_version = snapshot.versions.get(ALARMS)
             tracker.load_user_actions(snapshot, now)
-        self._next_status_check_s = started_s + INTERVAL_S * max(
-            0.9, compute_period_s(self._clock.monotonic_s() - started_s)
-        )
+
+        period_s = compute_period_s(self._clock.monotonic_s() - started_s)
+        self._next_status_check_s = started_s + INTERVAL_S * max(0.9, period_s)
+        # Queries would give wrong answers on a lake that is behind.
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
             tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
         return committed_until
@@ -265,7 +279,8 @@ class AlarmService:
             offsets[number] = partition["offset"]
             ends[number] = partition["end"]
         if not ends:
-            return None
+            return None  # No worker runs.
+
         sampled_at = now - timedelta(seconds=document.get("partitions_age_s", 0.0))
         at, target_ends = self._catch_up_target = self._catch_up_target or (sampled_at, ends)
         if any(offset < min(ends[number], target_ends.get(number, 0)) for number, offset in offsets.items()):
@@ -292,15 +307,18 @@ class AlarmService:
             text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
             to = choose_for_outage(self.rules)
             yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
+
         for name, (since, reason) in self._sender.problems.items():
             if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
                 to = choose_substitutes(self.rules, name)
                 text = f"Alarms do not reach {name}: {reason}"
                 yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
+
         for name, reason in self._calls.describe_failures().items():
             to = choose_substitutes(self.rules, name)
             text = f"A call of {name} failed within the last hour: {reason}"
             yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
+
         for name, text in self._describe_deployment_problems(document).items():
             to = list_operators(self.rules, alarms)
             yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
@@ -315,6 +333,7 @@ class AlarmService:
                 for entry in entries
                 if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
             }
+
         texts: dict[str, str] = {}
         for problem in document["problems"].problems:
             if problem.kind == "deployment":
@@ -329,24 +348,28 @@ class AlarmService:
         self._tracker.events.clear()
         appends = self._tracker.take_changes(self._timeline.now)
         appends |= self._outbox.take_changes(changed_at) | self._calls.take_changes(changed_at)
+
         parts = self._timeline, self._thresholds, self._no_data, self._silent_readings, self._queries, self._problems
         everything |= any(part.is_changed for part in parts)
         delivered = [row for exporter in self._results for row in exporter.delivered]
-        is_due = len(delivered) >= ROWS_MAX or (
-            delivered and self._clock.monotonic_s() > self._saved_at_s + _SAVE_INTERVAL_S
-        )
+        unsaved_s = self._clock.monotonic_s() - self._saved_at_s
+        is_export_due = len(delivered) >= ROWS_MAX or (bool(delivered) and unsaved_s > _SAVE_INTERVAL_S)
         # Threshold state can be rebuilt from the readings after a crash, so it is saved only every ten minutes, or
         # every hour where requests are billed.
         routine_s = (60 if is_url(self._lake.location) else 10) * _SAVE_INTERVAL_S
-        if not (appends or everything or is_due or self._clock.monotonic_s() > self._saved_at_s + routine_s):
+        if not (appends or everything or is_export_due or unsaved_s > routine_s):
             return
+
         if delivered:
             appends[SENT_ROWS] = pa.Table.from_pylist(delivered, SENT_SCHEMA)
-        state = {step: entries for part in parts for step, entries in part.take_changes().items()}
+        state = {}
+        for part in parts:
+            state.update(part.take_changes())
         encode = msgspec.msgpack.encode
         state["process"] = {"began": encode(self._first_run_at), "changed": encode(self._changed_at)}
         self._committed_transaction = None  # If this commit fails, no pass succeeds before one has committed.
         self._state_store.commit(appends, state)
+
         self._saved_at_s = self._clock.monotonic_s()
         self._committed_transaction = self._state_store.transaction
         for exporter in self._results:
@@ -364,7 +387,7 @@ class AlarmService:
         if self._calls.has_finished_attempts() or self._sender.has_unblocked_messages(self._outbox):
             return True
         if self._readings_version is None:
-            return True
+            return True  # No pass has run yet.
 
         marker = self._lake.read_change_marker()
         if marker == self._idle_marker:
@@ -386,6 +409,7 @@ class AlarmService:
             *self._queries.problems.values(),
             *(item.problem for item in self._results),
         ]
+
         notices = [*self._audience_notices, *self._no_data.notices, *self._queries.notices, *self._thresholds.notices]
         return {
             "alarms_watched": len(self.rules.alarms),

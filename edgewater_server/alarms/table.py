@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -48,6 +48,9 @@ MOVED = "moved"
 _START_TIME = re.compile(r" since \d\d \S+ \d\d:\d\d\b")
 """Matches what `format_alarm_time()` writes into the text of an alarm."""
 
+_Deliveries = dict[tuple[str, str], dict[str, Any]]
+"""The latest message or call of one alarm, by receiver and destination."""
+
 
 def merged_column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
     """Define a column of partial rows. By default it is a string column in which the latest value wins."""
@@ -82,10 +85,23 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
     """
     if ALARMS not in snapshot.tables:
         return []
+
     sql = f"""FROM {ALARMS} WHERE (state = 'raised' OR changed_at > $1) AND ($2::VARCHAR IS NULL OR device = $2)
         ORDER BY state != 'raised', state = 'raised' AND severity != 'critical', alarm DESC LIMIT {LISTED_MAX}"""
     alarms = {str(row["alarm"]): row for row in snapshot.query(sql, [since, device]).dicts()}
-    deliveries = defaultdict[str, dict[tuple[str, str], dict[str, Any]]](dict)
+    deliveries = _read_deliveries(snapshot, alarms.keys())
+
+    for number, row in alarms.items():
+        if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
+            row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
+        row["text"] = remove_start_time(row["text"] or "")
+        row["told"] = _describe_deliveries(deliveries[number]) or ", ".join((row["told"] or "").splitlines())
+    return [*alarms.values()]
+
+
+def _read_deliveries(snapshot: InternalSnapshot, alarms: Collection[str]) -> defaultdict[str, _Deliveries]:
+    """Return the deliveries of the alarms with these numbers."""
+    deliveries = defaultdict[str, _Deliveries](dict)
     if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
         sql = f"FROM {MESSAGES} WHERE number IN ? AND answer IS DISTINCT FROM ? ORDER BY made_at"
         for message in snapshot.query(sql, [["", *alarms], MOVED]).dicts():
@@ -94,6 +110,7 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
             # A message that is failing stays visible while later ones wait behind it.
             if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
                 latest[key] = message
+
     if CALLS in snapshot.tables:
         sql = f"FROM {CALLS} WHERE alarm::VARCHAR IN ? ORDER BY call"
         for call in snapshot.query(sql, [["", *alarms]]).dicts():
@@ -101,12 +118,7 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
             key = (call["receiver"], "")
             if key not in latest or call["outcome"] != "skipped":  # An end that was not needed hides no failed start.
                 latest[key] = {"answer": "sent" if call["outcome"] == "done" else call["outcome"]}
-    for number, row in alarms.items():
-        if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
-            row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
-        row["text"] = remove_start_time(row["text"] or "")
-        row["told"] = _describe_deliveries(deliveries[number]) or ", ".join((row["told"] or "").splitlines())
-    return [*alarms.values()]
+    return deliveries
 
 
 def get_state_name(alarm: Mapping[str, Any]) -> str:
@@ -132,17 +144,19 @@ def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, tuple[in
     return {row["device"]: (row["alarms"], row["rule"] or "") for row in snapshot.query(sql).dicts()}
 
 
-def _describe_deliveries(latest: dict[tuple[str, str], dict[str, Any]]) -> str:
+def _describe_deliveries(latest: _Deliveries) -> str:
     """Describe the latest message to each receiver and destination, such as `log, shift (b@plant.example: waits)`."""
     states = defaultdict[str, dict[str, str]](dict)
     for (receiver, label), message in sorted(latest.items()):
         failure = message.get("failure")
         states[receiver][label] = message["answer"] or (f"failing: {failure}" if failure else "waits")
+
     parts = []
     for receiver, by_label in states.items():
-        unsent = [
-            f"{label}: {state}" if len(by_label) > 1 else state for label, state in by_label.items() if state != "sent"
-        ]
+        unsent = []
+        for label, state in by_label.items():
+            if state != "sent":
+                unsent.append(f"{label}: {state}" if len(by_label) > 1 else state)
         parts.append(f"{receiver} ({'; '.join(unsent)})" if unsent else receiver)
     return ", ".join(parts)
 

@@ -97,6 +97,7 @@ class Timeline:
         if self._is_loaded:
             self.is_changed = self.has_steps
             return
+
         self._is_loaded = True
         if steps := stored["clock", "steps"].get("steps"):
             self.era, self._steps = msgspec.msgpack.decode(steps, type=prepare_type(tuple[Era, list[_Step]]))
@@ -143,12 +144,14 @@ class Timeline:
         era = self.era
         latest = self.now
         if position is not None:
+            session, seq = position
             for index, step in enumerate(steps):
-                if position[1] <= step.last_seqs.get(position[0], -1):
+                if seq <= step.last_seqs.get(session, -1):
                     steps = steps[:index]
                     era = step.before
                     latest = step.old_until
                     break
+
         # A time after the end of an era belongs to an earlier one, if the clock has ever shown it.
         was_shown = any(step.is_back and at <= step.old_until + _TOLERANCE for step in steps)
         for step in reversed(steps):

@@ -100,6 +100,7 @@ class AlarmTracker:
         self._by_series = defaultdict[SeriesKey, list[AlarmRecord]](list)
         self._changed: set[AlarmRecord] = set()
         self._last_number = 0
+
         if ALARMS in snapshot.tables:
             is_closed = "closed_by IS NOT NULL AND condition_until IS NULL" if _has_closed_by(snapshot) else "false"
             sql = f"""FROM {ALARMS} QUALIFY state = 'raised' OR {is_closed} OR changed_at > ?
@@ -123,7 +124,10 @@ class AlarmTracker:
         """Switch to these rules and registry values, and end the open alarms that they no longer cover."""
         self._rules = rules
         self._device_details = device_details
-        for entry in [alarm for alarm in self._list_holding() if alarm.kind != RuleKind.BUILT_IN]:
+        for entry in self._list_holding():
+            if entry.kind == RuleKind.BUILT_IN:
+                continue  # Its rule is not in the settings.
+
             rule = rules.alarms.get(entry.rule)
             same = rule is not None and rule.kind == entry.kind and _has_same_source(rule, entry)
             details = device_details(entry.device)
@@ -143,18 +147,14 @@ class AlarmTracker:
 
     def list_holding(self, kind: RuleKind) -> list[Occurrence]:
         """Return the alarms of one kind of rule whose condition has not ended."""
-        return [
-            Occurrence(
-                self._rules.alarms[entry.rule],
-                entry.device,
-                entry.reading,
-                entry.since,
-                site=entry.key[2],
-                offset=entry.condition_since - entry.since,
-            )
-            for entry in self._list_holding()
-            if entry.kind == kind
-        ]
+        occurrences = []
+        for entry in self._list_holding():
+            if entry.kind == kind:
+                rule_name, device, site, reading = entry.key
+                rule = self._rules.alarms[rule_name]
+                offset = entry.condition_since - entry.since
+                occurrences.append(Occurrence(rule, device, reading, entry.since, site=site, offset=offset))
+        return occurrences
 
     def update_series(self, evaluation: SeriesEvaluation, now: datetime) -> None:
         """Apply the evaluation of a series. An alarm whose start or end has moved keeps its number.
@@ -175,6 +175,7 @@ class AlarmTracker:
             for record in history
             if record.state != "taken back" and now - (record.condition_until or now) < HISTORY_PERIOD
         ]
+
         rules = {rule.name for rule in evaluation.rules} if history else ()
         unmatched = defaultdict[str, list[AlarmRecord]](list)
         # If late values join two alarms, the one that nobody has closed remains.
@@ -183,11 +184,16 @@ class AlarmTracker:
             start = evaluation.starts.get(record.rule, evaluation.start)
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
+
         new = sorted(evaluation.occurrences, key=is_past)
         # Values with equal times give periods that touch. These must not take each other's alarms.
         for is_match in (_is_overlapping, _is_same_alarm):
-            new = [item for item in new if not self._continue_alarm(item, unmatched[item.alarm.name], is_match)]
+            candidates, new = new, []
+            for occurrence in candidates:
+                if not self._continue_alarm(occurrence, unmatched[occurrence.alarm.name], is_match):
+                    new.append(occurrence)
         new = [occurrence for occurrence in new if not is_past(occurrence)]
+
         for entry in (record for entries in unmatched.values() for record in entries):
             if evaluation.is_edit or entry.closed_by:
                 self._end(entry, now, RULE_CHANGED)
@@ -202,16 +208,18 @@ class AlarmTracker:
         self, occurrence: Occurrence, candidates: list[AlarmRecord], is_match: Callable[[AlarmRecord, Occurrence], bool]
     ) -> bool:
         """Give `occurrence` to the first candidate that matches, and remove that one. Return False if there is none."""
-        entry = next((record for record in candidates if is_match(record, occurrence)), None)
-        if entry is not None:
-            candidates.remove(entry)
-            self._move(entry, occurrence)
-        return entry is not None
+        for entry in candidates:
+            if is_match(entry, occurrence):
+                candidates.remove(entry)
+                self._move(entry, occurrence)
+                return True
+        return False
 
     def _move(self, entry: AlarmRecord, occurrence: Occurrence) -> None:
         """Give an alarm the period of `occurrence`."""
         if (entry.condition_since, entry.condition_until) == _get_period(occurrence):
             return
+
         self._changed.add(entry)
         entry.condition_since, entry.condition_until = _get_period(occurrence)
         if entry.state == "raised" or not entry.closed_by:
@@ -235,6 +243,7 @@ class AlarmTracker:
         age = now - (occurrence.until or now)
         if age >= HISTORY_PERIOD:
             return  # It may be in the table already, and is too old to be matched.
+
         rule = occurrence.alarm
         details = self._device_details(occurrence.device)
         text, subject = occurrence.format_texts(details, self._rules.message_zone)
@@ -260,6 +269,7 @@ class AlarmTracker:
             condition_until=condition_until,
             measured_at=occurrence.measured_at,
         )
+
         self._changed.add(self._add(entry))
         if occurrence.until is None:
             self.events.append((entry, "raised", text))
@@ -279,7 +289,10 @@ class AlarmTracker:
         entry.until = max(until, entry.since)
         entry.reason = reason
         period = " to ".join(format_alarm_time(at, self._rules.message_zone) for at in (entry.since, entry.until))
-        self._announce_end(entry, "ended", f"Over: {entry.subject}, {period}" + (f" ({reason})" if reason else ""))
+        text = f"Over: {entry.subject}, {period}"
+        if reason:
+            text += f" ({reason})"
+        self._announce_end(entry, "ended", text)
 
     def _announce_end(self, entry: AlarmRecord, state: str, text: str) -> None:
         if self.open.get(entry.key) is entry:
@@ -287,7 +300,9 @@ class AlarmTracker:
             if entry.changed_at is None and (start := (entry, "raised", entry.text)) in self.events:
                 # It was raised in this evaluation, so it was already over when it was detected.
                 self.events.remove(start)
-                entry.told = entry.told if state == "ended" else ""
+                if state != "ended":
+                    entry.told = ""
+
         entry.state = state
         self._changed.add(entry)
         self.events.append((entry, state, text))
@@ -302,15 +317,16 @@ class AlarmTracker:
             key = _to_record(row).key
             if row["muted_until"] is not None:
                 self.muted[key] = max(row["muted_until"], self.muted.get(key, row["muted_until"]))
+
             entry = self.open.get(key)
             if entry is None or entry.alarm != row["alarm"]:
-                continue
+                continue  # The alarm is over, and only its mute still applies.
+
             if row["confirmed"] and not entry.confirmation_told:
                 entry.confirmation_told = True
                 self._changed.add(entry)
-                self.events.append(
-                    (entry, "confirmed", f"Acknowledged by {sanitize_field(row['confirmed_by'])}: {entry.subject}")
-                )
+                text = f"Acknowledged by {sanitize_field(row['confirmed_by'])}: {entry.subject}"
+                self.events.append((entry, "confirmed", text))
             if row.get("closed_by"):
                 entry.closed_by = row["closed_by"]
                 self.closed[key] = entry
@@ -346,7 +362,10 @@ def _to_record(row: dict[str, Any]) -> AlarmRecord:
 
 
 def _get_period(occurrence: Occurrence) -> tuple[datetime, datetime | None]:
-    return occurrence.since + occurrence.offset, occurrence.until and occurrence.until + occurrence.offset
+    since = occurrence.since + occurrence.offset
+    if occurrence.until is None:
+        return since, None
+    return since, occurrence.until + occurrence.offset
 
 
 def _is_overlapping(entry: AlarmRecord, occurrence: Occurrence) -> bool:

@@ -102,6 +102,7 @@ class HomeAssistantPublisher:
         if messages.waiting[destination] or self._clock.monotonic_s() < self._due_s:
             return
         self._due_s = self._clock.monotonic_s() + PUBLISH_INTERVAL_S
+
         updates = [*self._list_values(snapshot, device_details)]
         updates += self._list_availability(presence, silent_devices, device_details, now)
         for topic, document in updates:
@@ -120,15 +121,18 @@ class HomeAssistantPublisher:
                 details = device_details(device)
                 if not self._selector(device, details):
                     continue
+
                 topic = self._get_topic(device, reading)
                 latest = self._get_latest(topic)
                 published.setdefault(topic, latest)
                 if latest is None:
                     yield f"{topic}/config", self._build_config(device, reading, details)
+
                 candidate = _Candidate(**row["candidate"])
                 if candidate >= self._candidates.get((topic, row["is_ahead"]), candidate):
                     self._candidates[topic, row["is_ahead"]] = candidate
                     self._received_s[device] = max(row["received_s"], self._received_s.get(device, 0.0))
+
         for topic, before in published.items():
             if (latest := self._get_latest(topic)) is not None and latest != before:
                 yield f"{topic}/state", latest.value
@@ -148,6 +152,7 @@ class HomeAssistantPublisher:
             # A silent device may have no recent values, but still have sensors from an earlier run.
             if entry["silent"] or (entry["device"] in is_silent and not entry["ended"]):
                 is_silent[entry["device"]] = entry["silent"]
+
         for device, is_offline in (is_silent | dict.fromkeys(silent_devices, True)).items():
             details = device_details(device)
             state = "offline" if is_offline or is_retired(details) else "online"

@@ -102,6 +102,7 @@ class _DestinationExport:
         state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
         if self._waiting or started_s < self._due_s or state == self._scanned_version:
             return
+
         try:
             rows, is_complete = self._query_unsent(snapshot)
         except RejectError as error:
@@ -113,10 +114,12 @@ class _DestinationExport:
             self.problem = ""
         self._scanned_version = state if is_complete else None
         self._due_s = started_s + compute_period_s(self._clock.monotonic_s() - started_s)
+
         delivered_ids = {
             record["id"] for record in self._delivered if record["destination"] in (None, self._destination.label)
         }
-        for row_id, row in {row.pop("edgewater_id"): row for row in rows}.items():
+        rows_by_id = {row.pop("edgewater_id"): row for row in rows}
+        for row_id, row in rows_by_id.items():
             if row_id not in delivered_ids and row_id not in messages.waiting[self._destination]:
                 fields = {"device": "", **{key: "" if value is None else str(value) for key, value in row.items()}}
                 document = {"id": row_id, "table": table, "row": row}
@@ -131,6 +134,7 @@ class _DestinationExport:
         time_columns = sorted(
             (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"
         )
+
         # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
         sql = f"""FROM (SELECT *, md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
             FROM {quote_identifier(table)} edgewater_row WHERE ({self._result.where}\n)) r"""  # noqa: S608, E501 - trusted
@@ -138,13 +142,13 @@ class _DestinationExport:
         if sent:
             sql += f" ANTI JOIN ({self._build_finished_query(snapshot)}) s ON s.id = r.edgewater_id"
         sql += f" ORDER BY {quote_identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
+
         if columns and not is_mergeable(columns):
             # The rows of such a table do not depend on other files, so only the files that are new need a scan.
             files = snapshot.files(table)
             new = snapshot.relation_with_files(table, [file for file in files if file not in self._scanned_files])
-            rows = run_query(
-                [new, *(snapshot.relation_with_files(name, snapshot.files(name)) for name in sent)], sql
-            ).arrow()
+            sent_relations = [snapshot.relation_with_files(name, snapshot.files(name)) for name in sent]
+            rows = run_query([new, *sent_relations], sql).arrow()
             if rows.num_rows < limit:
                 self._scanned_files = {*files}
         else:
@@ -165,9 +169,11 @@ class _DestinationExport:
         if answer != SENT.answer:
             _log.warning("row %s of %s: [to.%s]: %s: %s", message.id, self._result.table, receiver, label, answer)
         self._waiting -= 1
-        record = {"id": message.id, "receiver": receiver, "answer": answer, "destination": None}
-        among = {"destination": label, "destinations": self.destination_count} if self.destination_count > 1 else {}
-        self._delivered.append(record | among)
+
+        record: dict[str, Any] = {"id": message.id, "receiver": receiver, "answer": answer, "destination": None}
+        if self.destination_count > 1:
+            record.update(destination=label, destinations=self.destination_count)
+        self._delivered.append(record)
 
 
 def _to_json_values(rows: pa.Table) -> list[dict[str, Any]]:

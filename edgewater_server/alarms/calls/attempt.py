@@ -69,6 +69,7 @@ def connect_to_gateway(directory: Path, identity: Path | None) -> tuple[str, htt
     """
     if not (url := find_gateway_url(directory)):
         raise StopError(f"no gateway runs in {directory}; `edgewater up` has one after {advise_install('console')}")
+
     connection = create_connection(url, identity, _GATEWAY_TIMEOUT_S, "identity in the receiver")
     try:
         connection.request("GET", "/calls/")
@@ -86,15 +87,18 @@ def send_call(directory: Path, attempt: CallAttempt, clock: Clock) -> CallResult
         _, connection = connect_to_gateway(directory, attempt.identity)
     except EdgewaterError as error:
         return CallResult("refused", str(error), is_temporary=True)
+
     with contextlib.closing(connection):
         if (left_s := attempt.expires_s - clock.monotonic_s()) < TIME_LEFT_S_MIN:
             return CallResult("refused", "the gateway responded too late", is_temporary=True)
+
         timeout_s = min(attempt.timeout_s, left_s)
         headers = {
             "Content-Type": "application/json",
             "Edgewater-Timeout": str(timeout_s),
             "traceparent": f"00-{attempt.trace}-{secrets.token_hex(8)}-01",
         }
+
         try:
             connection.request("POST", attempt.path, attempt.arguments.encode(), headers)
             connection.sock.settimeout(timeout_s + _GATEWAY_TIMEOUT_S)
@@ -102,6 +106,7 @@ def send_call(directory: Path, attempt: CallAttempt, clock: Clock) -> CallResult
             result = _read_result(response)
         except _CONNECTION_ERRORS as error:
             return CallResult("unknown", f"the connection to the gateway was lost: {error}", is_temporary=True)
+
     crash_point("alarms.call.after")
     return result
 
@@ -113,6 +118,7 @@ def _read_result(response: http.client.HTTPResponse) -> CallResult:
     if outcome == "done":
         outcome = "done" if 200 <= status < 300 else "failed"
         return CallResult(outcome, text[:_DETAIL_CHARACTERS_MAX], status, is_temporary=status >= 500)
+
     with contextlib.suppress(ValueError, LookupError, TypeError):  # Any other body is shown as it is.
         text = str(json.loads(text)["error"])
     if outcome in ("refused", "too-late"):

@@ -105,6 +105,7 @@ class CallQueue:
         # An older version may have ended an alarm. Its start must not keep later alarms from calling their end.
         open_numbers = {entry.alarm for entry in open_alarms}
         starts = [record for record in starts if record.alarm in open_numbers]
+
         self._last_number = records[-1].call if records else 0
         self._changed: set[CallRecord] = set()
         self._failures: dict[CallTarget, CallRecord] = {}
@@ -115,6 +116,7 @@ class CallQueue:
         """The start calls of the open alarms, by alarm number."""
         for record in starts:
             self._starts[record.alarm].append(record)
+
         self._pending = {item.call: self._restore(item, rules, now) for item in records if item.finished_at is None}
         traces = {call.record.trace for call in self._pending.values()}
         self._attempts = {
@@ -128,6 +130,7 @@ class CallQueue:
         known = self._pending.get(record.call)
         if known is not None and known.record.made_at == record.made_at:
             return replace(known, record=record)
+
         now_s = self._clock.monotonic_s()
         # If the clock has been set back, the call's age is unknown.
         left_s = (record.expires_at - now).total_seconds() if now >= record.made_at else 0.0
@@ -150,27 +153,45 @@ class CallQueue:
                 self._add_starts(rules, entry, text, now)
             elif event in ("ended", "taken back"):
                 self._add_ends(rules, entry, text, now)
-        newest = {call.record.target: call for call in self._pending.values()}
+
         busy = {call.record.target for call in self._pending.values() if self._is_running(call)}
-        ready = []
-        for call in [call for call in self._pending.values() if call.record.target not in busy]:
-            if (verdict := self._find_reason_to_stop(call, newest[call.record.target], rules)) is not None:
-                self._finish(call.record, *verdict, now)
-            elif self._clock.monotonic_s() >= max(
-                call.due_s, self._blocked_until_s.get(call.record.target, call.due_s)
-            ):
-                ready.append(call)
-        self._refresh_measured_at([call.record for call in ready if _is_stale(call.record, now)], rules, snapshot, now)
-        for call in [call for call in ready if not _is_stale(call.record, now)][: ATTEMPTS_MAX - len(busy)]:
+        due = self._finish_or_select_due(busy, rules, now)
+        stale = [call.record for call in due if _is_stale(call.record, now)]
+        self._refresh_measured_at(stale, rules, snapshot, now)
+
+        ready = [call for call in due if not _is_stale(call.record, now)]
+        for call in ready[: ATTEMPTS_MAX - len(busy)]:
             self._prepare_attempt(call, rules)
+
         self._failures = {
             target: record
             for target, record in self._failures.items()
             if record.receiver in rules.calls and now - (record.finished_at or now) < FAILURE_PERIOD
         }
 
+    def _finish_or_select_due(self, busy: set[CallTarget], rules: AlarmConfig, now: datetime) -> list[_PendingCall]:
+        """Finish the calls that may have no further attempt, and return those whose next attempt is due."""
+        newest = {call.record.target: call for call in self._pending.values()}
+        due = []
+        for call in list(self._pending.values()):
+            target = call.record.target
+            if target in busy:
+                continue
+
+            verdict = self._find_reason_to_stop(call, newest[target], rules)
+            due_s = max(call.due_s, self._blocked_until_s.get(target, call.due_s))
+            if verdict is not None:
+                self._finish(call.record, *verdict, now)
+            elif self._clock.monotonic_s() >= due_s:
+                due.append(call)
+        return due
+
     def _add_starts(self, rules: AlarmConfig, entry: AlarmRecord, text: str, now: datetime) -> None:
-        for receiver in filter(None, map(rules.calls.get, entry.told.splitlines())):
+        for name in entry.told.splitlines():
+            receiver = rules.calls.get(name)
+            if receiver is None:
+                continue  # This receiver gets a notification instead.
+
             rule = rules.alarms[entry.rule]
             measured_at = entry.measured_at
             if entry.kind == RuleKind.THRESHOLD:
@@ -190,6 +211,7 @@ class CallQueue:
                 made_at=now,
                 expires_at=now + timedelta(seconds=receiver.expires_s),
             )
+
             self._add(record)
             self._starts[entry.alarm].append(record)
             self._open_alarms[record.target] += 1
@@ -215,6 +237,7 @@ class CallQueue:
                 made_at=now,
                 expires_at=now + (start.expires_at - start.made_at),
             )
+
             self._add(record)
             self._open_alarms[record.target] -= 1
             if self._open_alarms[record.target]:
@@ -235,26 +258,26 @@ class CallQueue:
     ) -> tuple[str, str] | None:
         """Return the outcome and the reason if no further attempt may be made."""
         record = call.record
-        is_end = record.event == "end"
-        reasons = (
-            (newest is not call, "superseded", f"call {newest.record.call} is newer"),
-            (_get_receiver(record, rules) is None, "skipped", "the receiver has been removed, or has another target"),
-            (
-                record.may_have_run and not _find_rule(record, rules).safe,
-                "skipped",
-                "its rule of [[calls]] is not safe",
-            ),
-            (record.arguments is None, "skipped", "the receiver has no end"),
-            (is_end and record.target not in self._started_targets, "skipped", "the start call has not run"),
-            (not record.device, "refused", "the alarm has no device; set device in the receiver"),
-            (
-                bool(get_gateway(record.device)),
-                "refused",
-                f"a child takes no calls; set device in the receiver to its gateway, {get_gateway(record.device)}",
-            ),
-            (call.expires_s - self._clock.monotonic_s() < TIME_LEFT_S_MIN, "expired", "its time is over"),
-        )
-        return next(((outcome, reason) for applies, outcome, reason in reasons if applies), None)
+        if newest is not call:
+            return "superseded", f"call {newest.record.call} is newer"
+
+        if _get_receiver(record, rules) is None:
+            return "skipped", "the receiver has been removed, or has another target"
+        if record.may_have_run and not _find_rule(record, rules).safe:
+            return "skipped", "its rule of [[calls]] is not safe"
+        if record.arguments is None:
+            return "skipped", "the receiver has no end"
+        if record.event == "end" and record.target not in self._started_targets:
+            return "skipped", "the start call has not run"
+
+        if not record.device:
+            return "refused", "the alarm has no device; set device in the receiver"
+        if gateway := get_gateway(record.device):
+            return "refused", f"a child takes no calls; set device in the receiver to its gateway, {gateway}"
+
+        if call.expires_s - self._clock.monotonic_s() < TIME_LEFT_S_MIN:
+            return "expired", "its time is over"
+        return None
 
     def _refresh_measured_at(
         self, records: list[CallRecord], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime
@@ -266,11 +289,12 @@ class CallQueue:
         since = now - max(record.expires_at - record.made_at for record in records)
         # A call whose rule is gone gets no newer value, since a reading may have the same name as its column.
         # Only a threshold is confirmed by newer values. They say nothing about a change that is over.
-        keys = {
-            record: (record.alarm_device, record.reading, rules.alarms[record.rule].stream)
-            for record in records
-            if record.rule in rules.alarms and rules.alarms[record.rule].kind == RuleKind.THRESHOLD
-        }
+        keys = {}
+        for record in records:
+            rule = rules.alarms.get(record.rule)
+            if rule is not None and rule.kind == RuleKind.THRESHOLD:
+                keys[record] = record.alarm_device, record.reading, rule.stream
+
         for with_text in (False, True):
             group = {record: key for record, key in keys.items() if rules.alarms[record.rule].is_state == with_text}
             latest = read_latest_times(snapshot, group.values(), since, with_text=with_text)
@@ -292,6 +316,7 @@ class CallQueue:
             timeout_s=_find_rule(record, rules).timeout_s,
             expires_s=call.expires_s,
         )
+
         self._attempts[attempt.trace] = _TrackedAttempt(attempt, record.outcome)
         self._blocked_until_s.pop(record.target, None)
         record.outcome = "unknown"
@@ -332,11 +357,13 @@ class CallQueue:
             tracked = self._attempts[call.record.trace]
             if (result := tracked.attempt.result) is None:
                 continue
+
             tracked.is_collected = True
             record.outcome = tracked.earlier_outcome if result.outcome == "refused" else result.outcome
             record.detail = result.detail
             record.status = result.status
             self._changed.add(record)
+
             if result.is_temporary:
                 call.due_s = self._clock.monotonic_s() + _BACKOFF.after_s(record.attempts)
                 self._note_outcome(record)
@@ -345,14 +372,15 @@ class CallQueue:
 
     def _finish(self, record: CallRecord, outcome: str, reason: str, now: datetime) -> None:
         """A call that may have run keeps its outcome, so that the table never says that it did not run."""
-        if record.may_have_run:
-            reason = reason and f"not repeated: {reason}"
-        else:
+        if not record.may_have_run:
             record.outcome = outcome
+        elif reason:
+            reason = f"not repeated: {reason}"
         record.detail = "; ".join(filter(None, (record.detail, reason)))
         record.finished_at = now
         del self._pending[record.call]
         self._changed.add(record)
+
         self._note_outcome(record)
         _log.log(logging.WARNING if record.outcome in _FAILURES else logging.INFO, "%s", _describe(record))
 
@@ -361,6 +389,7 @@ class CallQueue:
             self._started_targets.add(record.target)
         elif record.outcome == "done":
             self._started_targets.discard(record.target)
+
         if record.outcome == "done":
             self._failures.pop(record.target, None)
         elif record.outcome in _FAILURES and record.finished_at is not None:
@@ -373,25 +402,30 @@ class CallQueue:
 
     def describe_problems(self) -> dict[str, str]:
         """Describe, by receiver, a call that is being retried or has failed for good."""
-        records = [call.record for call in self._pending.values()]
-        delayed = {
-            item.receiver: item for item in records if item.attempts > 1 or item.detail not in ("", _IN_PROGRESS)
-        }
+        delayed = {}
+        for call in self._pending.values():
+            record = call.record
+            if record.attempts > 1 or record.detail not in ("", _IN_PROGRESS):
+                delayed[record.receiver] = record
         return self.describe_failures() | {name: _describe(record) for name, record in delayed.items()}
 
 
 def _get_receiver(record: CallRecord, rules: AlarmConfig) -> CallReceiver | None:
     """Return the call's receiver, if the current settings still let it call that function on that device."""
     receiver = rules.calls.get(record.receiver)
-    return (
-        receiver if receiver and (receiver.device or record.alarm_device, receiver.function) == record.target else None
-    )
+    if receiver is None:
+        return None
+
+    target = receiver.device or record.alarm_device, receiver.function
+    return receiver if target == record.target else None
 
 
 def _find_rule(record: CallRecord, rules: AlarmConfig) -> CallRule:
     """Without a rule the defaults apply. It is the gateway that refuses such a call."""
     receiver = rules.calls.get(record.receiver)
-    return (receiver and receiver.find_rule(rules.call_rules, record.device)) or CallRule()
+    if receiver is None:
+        return CallRule()
+    return receiver.find_rule(rules.call_rules, record.device) or CallRule()
 
 
 def _is_stale(record: CallRecord, now: datetime) -> bool:

@@ -57,10 +57,12 @@ def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
     if "device" in table:
         with table.errors_at("device"):
             check_device(device)
+
     if "start" not in table:
         table.fail("the arguments for the start of an alarm are missing; write start = { open = false }, or start = {}")
     with table.errors_at("identity"):
         caller = read_certificate_info(Path(identity)).name if identity else LOCAL
+
     return CallReceiver(
         name=name,
         function=function,
@@ -79,6 +81,7 @@ def _parse_arguments(table: TomlTable, key: str) -> dict[str, Any]:
         text = json.dumps(arguments, allow_nan=False)
     except (TypeError, ValueError):
         table.fail(f"{key} is sent as JSON, which has no dates, times, nan or inf; write such a value as a text", key)
+
     for field in FIELD.findall(text):
         if field not in ARGUMENT_FIELDS:
             table.fail(f"there is no field {{{field}}}; {suggest_name(field, ARGUMENT_FIELDS, 'there are')}", key)

@@ -23,20 +23,22 @@ def check_call_receiver(receiver: CallReceiver, rules: Sequence[CallRule], direc
     Raise StopError if `rules` forbid them, or the gateway of the stack in `directory` does not respond.
     """
     if receiver.find_rule(rules, receiver.device) is None:
-        device = receiver.device and f" on {receiver.device}"
+        device = f" on {receiver.device}" if receiver.device else ""
         raise StopError(f"no rule of [[calls]] lets {receiver.caller} call {receiver.function}{device}")
+
     url, connection = connect_to_gateway(directory, receiver.identity)
     connection.close()
+
     command = ["curl", f"{url}/d/{receiver.device or 'DEVICE'}/f/{receiver.function}"]
     if receiver.identity is not None:
         for option, file in (("--cacert", AUTHORITIES), ("--cert", CERTIFICATE), ("--key", KEY)):
             command += [option, str(receiver.identity / file)]
     command += ["-H", "Content-Type: application/json", "-d"]
-    return [
-        f"the gateway responds, and the rules allow the call. {receiver.function} was not called; to call it, run:",
-        *(
-            f"  {event}: {shlex.join([*command, json.dumps(arguments)])}"
-            for event, arguments in (("start", receiver.start), ("end", receiver.end))
-            if arguments is not None
-        ),
+
+    lines = [
+        f"the gateway responds, and the rules allow the call. {receiver.function} was not called; to call it, run:"
     ]
+    for event, arguments in (("start", receiver.start), ("end", receiver.end)):
+        if arguments is not None:
+            lines.append(f"  {event}: {shlex.join([*command, json.dumps(arguments)])}")
+    return lines

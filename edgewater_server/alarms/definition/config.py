@@ -115,6 +115,7 @@ class AlarmConfig:
         if len(alarms) > ALARMS_MAX or len(receiver_tables.values) > RECEIVERS_MAX:
             raise SettingsError(f"{file}: at most {ALARMS_MAX} alarms and {RECEIVERS_MAX} receivers are allowed")
         self._receiver_names = tuple(receiver_tables.values)
+
         self.zone: tzinfo | None = UTC  # If the zone is invalid, schedules do not report it as missing.
         with skip_on_error():
             self.zone = _parse_time_zone(top.table("alarm", ("timezone",)))
@@ -128,6 +129,7 @@ class AlarmConfig:
         with skip_on_error():
             if self.zone is None and (project_zone := read_project_timezone(file)):
                 self.zone = load_zone(project_zone)
+
         mail_context = {
             "timezone": str(self.message_zone) if self.message_zone else "",
             "console_url": load_settings(ConsoleSettings, "console", file=file).url,
@@ -137,6 +139,7 @@ class AlarmConfig:
         self.address_errors = receivers.address_errors
         self.calls = receivers.parse_call_receivers()
         self.call_rules = parse_call_rules(top) if self.calls else []
+
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
             with skip_on_error():
@@ -144,10 +147,12 @@ class AlarmConfig:
                 if alarm.name in self.alarms:
                     table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
                 self.alarms[alarm.name] = alarm
+
         self.results: list[ResultExport] = []
         for table in top.tables("results", tuple(RESULT_KEYS)):
             with skip_on_error():
                 self.results += self._parse_results(table)
+
         self.home_assistant: Selector | None = None
         if "home_assistant" in top:
             with skip_on_error():
@@ -186,6 +191,7 @@ class AlarmConfig:
             table.fail('the table is missing; write table = "..."')
         with table.errors_at("where"):
             parse_query(name, f"SELECT 1 WHERE ({where}\n)")
+
         receivers = self._parse_receiver_names(table, name)
         for receiver in receivers:
             if not self._accepts_rows(receiver):
@@ -217,6 +223,7 @@ class AlarmConfig:
             table.fail('the reading is missing; write reading = "..."')
         if condition is not _Condition.QUERY:  # The text of a query may name any of its columns.
             _check_text_fields(table)
+
         specific = _parse_condition(table, condition)
         common: dict[str, Any] = {
             "name": name,
@@ -243,6 +250,7 @@ def _identify_condition(table: TomlTable) -> _Condition:
             "an alarm needs exactly one condition: "
             "above and below, equals, rises, falls, silent, sql, table or problems"
         )
+
     condition = conditions.pop()
     for key in table.values:
         if key not in condition.value and key not in RULE_KEYS:
@@ -298,6 +306,7 @@ def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
             fields[limit.key] = table.number(limit.key)
         fields[limit.end_key] = _parse_end_value(table, limit, threshold=fields.get(limit.key))
     fields["registered"] = tuple(registered)
+
     if holds and "ends_after" in table:
         table.fail("ends_after cannot be used with holds", "ends_after")
     if "times" in table:
@@ -308,8 +317,9 @@ def _parse_threshold_condition(table: TomlTable) -> dict[str, Any]:
 
 
 def _parse_equals_condition(table: TomlTable) -> dict[str, Any]:
-    given = table.values["equals"]
-    states = given if isinstance(given, list) and given else [given]
+    states = table.values["equals"]
+    if not isinstance(states, list) or not states:
+        states = [states]  # An empty list is then refused like any other invalid state.
     equals = [value for state in states for value in _list_stored_forms(table, state)]
 
     timing = [f"{key} {table.values[key]}" for key in ("for", "times") if key in table]
@@ -369,6 +379,7 @@ def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
         description = f"silent for {silent_s:g} s"
     if table.text("reading"):
         description = f"{_describe_reading(table)} {description}"
+
     together = table.text("together") or "site"
     if together not in ("site", "none") and not together.startswith("label."):
         table.fail(f'together is {quote_value(together)}; write "site", "label.NAME" or "none"', "together")
@@ -418,6 +429,7 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
     within_s = parse_seconds(table, "within")
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= amount < math.inf):
         table.fail(f'write {key} = 5 and within = "10m" (at most one hour)', key)
+
     description = f"{key} by more than {amount:g} within {table.text('within')}"
     default_text = f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}"
     return {

@@ -146,7 +146,9 @@ class AlarmRule:
         """Return the threshold that `value` is above or below, or None if the value is in range."""
         if self.above is not None and value > self.above:
             return self.above
-        return self.below if self.below is not None and value < self.below else None
+        if self.below is not None and value < self.below:
+            return self.below
+        return None
 
     def is_triggered_by(self, value: float | str) -> bool:
         """Return True if `value` is one of `equals`, or is beyond a threshold."""
@@ -170,7 +172,7 @@ class Receiver:
     """A `[to.NAME]` section: a destination for notifications.
 
     `places` holds addresses, URLs, topics or paths, depending on `kind`. `per_hour` is the rate limit, and 0 means no
-    limit. Instances are stored as JSON (see `destinations.py`), so a new field needs a default.
+    limit. Instances are stored as JSON (see `../delivery/destinations.py`), so a new field needs a default.
     """
 
     name: str
@@ -187,7 +189,7 @@ class Receiver:
     quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
     built_in: bool = True
-    """Whether it gets alarms about Edgewater itself (see `audiences.py`)."""
+    """Whether it gets alarms about Edgewater itself (see `../audiences.py`)."""
     headers: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     password: str = ""

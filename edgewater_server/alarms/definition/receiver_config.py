@@ -125,6 +125,7 @@ class ReceiverParser:
         if len(kinds) != 1:
             table.fail(f"[to.{name}] needs one of {', '.join(_KEYS_BY_KIND)}, call")
         kind = kinds[0]
+
         if (kind in ("mqtt", "kafka")) != bool(table.text("server")):
             table.fail("mqtt and kafka need server = ..., and other receivers must not have it")
         for key in table.values:
@@ -136,6 +137,7 @@ class ReceiverParser:
         per_hour = table.values.get("per_hour", 6 if kind in ("mail", "chat") else 0)
         if not isinstance(per_hour, int) or per_hour < 0:
             table.fail(f"per_hour is {quote_value(per_hour)}; write a whole number", "per_hour")
+
         common: dict[str, Any] = {
             "places": table.texts(kind),
             "per_hour": per_hour,
@@ -145,6 +147,7 @@ class ReceiverParser:
             "keep_s": parse_seconds(table, "keep") or 86_400.0,
             "built_in": table.flag("built_in") if "built_in" in table else True,
         }
+
         parsers: dict[str, Callable[[], dict[str, Any]]] = {
             "mail": lambda: self._parse_mail(table),
             "http": lambda: self._parse_webhook(table, has_rows=name in self._exported),
@@ -161,8 +164,12 @@ class ReceiverParser:
         if not mail.text("server").startswith(SECRET_PREFIXES):
             with self._checking_address():
                 _check_mail_server(mail)
+
+        addresses = []
+        for text in table.texts("mail"):
+            addresses += _split_mail_addresses(text)
         return {
-            "places": tuple(address for text in table.texts("mail") for address in _split_mail_addresses(text)),
+            "places": tuple(addresses),
             "mail": {key: mail.text(key) for key in mail.values} | dict(self._mail_context),
             **self._parse_tls(mail),
         }
@@ -172,6 +179,7 @@ class ReceiverParser:
             if not url.startswith(SECRET_PREFIXES):
                 with self._checking_address():
                     _check_url(table, url, has_rows=has_rows)
+
         headers = table.table("headers")
         for name in headers.values:
             if not _HEADER_NAME.fullmatch(name) or _OWN_HEADER.fullmatch(name):
@@ -193,6 +201,7 @@ class ReceiverParser:
     def _parse_kafka(self, table: TomlTable) -> dict[str, Any]:
         if ("user" in table) != ("password" in table) or ("sasl" in table and "user" not in table):
             table.fail("a login needs both user and password")
+
         has_certificates = any(key in table for key in _TLS_KEYS)
         tls = table.flag("tls") if "tls" in table else has_certificates or "user" in table
         if has_certificates and not tls:
@@ -221,11 +230,11 @@ class ReceiverParser:
         }
 
     def _parse_tls(self, table: TomlTable) -> dict[str, Any]:
-        return {
-            key: str(self._folder.absolute() / Path(table.text(key)).expanduser())
-            for key in _TLS_KEYS
-            if table.text(key)
-        }
+        paths = {}
+        for key in _TLS_KEYS:
+            if path := table.text(key):
+                paths[key] = str(self._folder.absolute() / Path(path).expanduser())
+        return paths
 
 
 def _check_mail_server(mail: TomlTable) -> None:
@@ -238,8 +247,10 @@ def _check_mail_server(mail: TomlTable) -> None:
 def _check_url(table: TomlTable, url: str, *, has_rows: bool) -> None:
     with table.errors_at("http"):
         address = parse_web_address(url)
-    # The placeholders for a row are the columns of its table, which may not exist yet.
-    for field in () if has_rows else FIELD.findall(address.target):
+    if has_rows:
+        return  # The placeholders for a row are the columns of its table, which may not exist yet.
+
+    for field in FIELD.findall(address.target):
         if field not in _URL_FIELDS:
             table.fail(f"there is no field {{{field}}}; {suggest_name(field, _URL_FIELDS, 'there are')}", "http")
 

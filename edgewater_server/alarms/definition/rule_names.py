@@ -26,7 +26,7 @@ def list_rule_references(rules: AlarmConfig) -> tuple[Reference, ...]:
     for alarm in rules.alarms.values():
         setting = format_rule_setting(alarm)
         if alarm.stream:
-            continue  # `coverage.py` checks the stream together with the column.
+            continue  # `../coverage.py` checks the stream together with the column.
         if alarm.reading:
             kind = Kind.ANY_READING if alarm.kind == RuleKind.NO_DATA or alarm.equals else Kind.READING
             references.append(Reference(setting, kind, alarm.reading))

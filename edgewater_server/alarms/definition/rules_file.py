@@ -37,12 +37,14 @@ class RulesFile:
         version = file_version(locate(self._file))
         if version == self._version:
             return False
+
         if version != self._empty_version and _is_empty(locate(self._file)):
             # An editor may be writing the file. Zero rules would end every alarm, so look again in a moment.
             self._empty_version = version
             self._empty_until_s = self._clock.monotonic_s() + _EMPTY_GRACE_S
         if version == self._empty_version and self._clock.monotonic_s() < self._empty_until_s:
             return False
+
         self._version = version
         try:
             self.rules = AlarmConfig(self._file)

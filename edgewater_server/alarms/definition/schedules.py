@@ -36,10 +36,17 @@ class WeeklySchedule:
                 raise RejectError(
                     f'invalid hours {quote_value(text)}: write "22:00-06:00", "Sat-Sun" or "Mon-Fri 18:00-07:00"'
                 )
-            first, last = _DAYS.index(match[1] or "mon"), _DAYS.index(match[2] or match[1] or "sun")
-            start, end = _parse_minute_of_day(match[3] or "0:00"), _parse_minute_of_day(match[4] or "0:00")
+
+            first_day, last_day, start_time, end_time = match.groups()
+            first = _DAYS.index(first_day or "mon")
+            last = _DAYS.index(last_day or first_day or "sun")
+            start = _parse_minute_of_day(start_time or "0:00")
+            end = _parse_minute_of_day(end_time or "0:00")
+
             minutes = (end - start) % _DAY_MINUTES or _DAY_MINUTES
-            self._spans += [((first + day) * _DAY_MINUTES + start, minutes) for day in range((last - first) % 7 + 1)]
+            day_count = (last - first) % 7 + 1
+            for day in range(first, first + day_count):
+                self._spans.append((day * _DAY_MINUTES + start, minutes))
 
     def __contains__(self, at: datetime) -> bool:
         minute = self._get_minute_of_week(at)

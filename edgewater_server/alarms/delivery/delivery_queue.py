@@ -157,6 +157,7 @@ class NotificationSender:
             queue = self._get_queue(destination, outbox)
             if queue.attempt is not None:
                 self._collect_attempt(destination, queue, queue.attempt, outbox, now)
+
             waiting = outbox.waiting[destination]
             if queue.attempt is None and not outbox.book.is_current(destination):
                 outbox.reroute(destination, now)
@@ -186,12 +187,11 @@ class NotificationSender:
     def _get_queue(self, destination: Destination, outbox: NotificationOutbox) -> _Queue:
         if destination not in self._queues:
             # A destination that was failing before a restart still is, until an attempt shows otherwise.
-            failures = (
-                _Retry(self._to_monotonic(message.failed_at, outbox), message.failure)
-                for message in outbox.waiting[destination].values()
-                if message.failed_at
-            )
-            self._queues[destination] = _Queue(failure=next(failures, None))
+            queue = self._queues[destination] = _Queue()
+            for message in outbox.waiting[destination].values():
+                if message.failed_at:
+                    queue.failure = _Retry(self._to_monotonic(message.failed_at, outbox), message.failure)
+                    break
         return self._queues[destination]
 
     def _collect_attempt(
@@ -208,68 +208,84 @@ class NotificationSender:
             message, outcome = attempt.outcomes.popleft()
             queue.failure = None
             if outcome.is_refusal and message.through is None:
-                refusal = queue.refusals.setdefault(
-                    message.id, _Retry(self._to_monotonic(message.failed_at or now, outbox))
-                )
+                since_s = self._to_monotonic(message.failed_at or now, outbox)
+                refusal = queue.refusals.setdefault(message.id, _Retry(since_s))
                 refusal.postpone(now_s)
                 _set_reason(destination, refusal, outcome.answer)
                 outbox.record_failure(message, outcome.answer, now)
             else:
                 outbox.record_outcome(message, outcome.answer, now)
+
         if is_finished:
             queue.attempt = None
             if attempt.is_any_accepted and attempt.error is None:
-                queue.sent_s[
-                    attempt.receiver.is_person and any(message.is_critical for message in attempt.messages)
-                ].append(now_s)
+                is_critical = attempt.receiver.is_person and any(message.is_critical for message in attempt.messages)
+                queue.sent_s[is_critical].append(now_s)
+
         error = attempt.error if is_finished else None
-        if error is not None or (not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S):
+        is_stalled = not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S
+        if error is not None or is_stalled:
             failure = queue.failure = queue.failure or _Retry(now_s)
             _set_reason(destination, failure, "no response" if error is None else describe_delivery_error(error))
             for message in attempt.messages:
                 outbox.record_failure(message, failure.reason, now)
-            if error is not None:
-                failure.postpone(now_s, min(error.after_s, _HOUR_S) if isinstance(error, RetryLaterError) else 0.0)
+            if isinstance(error, RetryLaterError):
+                failure.postpone(now_s, min(error.after_s, _HOUR_S))
+            elif error is not None:
+                failure.postpone(now_s)
 
     def send_due(self, outbox: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
         """Start an attempt for each idle destination that has messages due."""
         book = outbox.book
         list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
-        self._made_s = {
-            message.id: self._made_s.get(message.id, self._to_monotonic(message.made_at, outbox))
-            for waiting in outbox.waiting.values()
-            for message in waiting.values()
-            if message.through is None
-        }
+        self._update_creation_times(outbox)
+
         now_s = self._clock.monotonic_s()
         pending = [destination for destination, waiting in outbox.waiting.items() if waiting]
         # Messages that are about to be moved, after a receiver was renamed, must not be overtaken.
-        blocked = {key for old in pending if book.resolve(old) != [old] for key in (old, *book.resolve(old))}
+        blocked: set[Destination] = set()
+        for destination in pending:
+            successors = book.resolve(destination)
+            if successors != [destination]:
+                blocked.update([destination, *successors])
+
         for destination in pending:
             queue = self._get_queue(destination, outbox)
             if destination in blocked or queue.attempt is not None:
                 continue
+
             receiver = book[destination]
             waiting = outbox.waiting[destination]
             queue.apply_settings(receiver)
             if queue.failure is not None and now_s < queue.failure.due_s:
                 continue
+
             # Alarms go before exported rows, because there may be many rows.
             messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.position))
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
             if receiver.is_person and due and now_s - self._made_s[due[0].id] < BATCH_DELAY_S:
-                continue
+                continue  # More alarms may follow, which then share one message.
+
             old_ids = {message.id for message in due if now_s - self._made_s.get(message.id, now_s) > receiver.keep_s}
             is_removed = not book.is_current(destination)
-            for message, reason in _find_obsolete(
-                receiver, queue, due, list_lit_topics, old_ids, is_removed=is_removed
-            ):
+            obsolete = _find_obsolete(receiver, queue, due, list_lit_topics, old_ids, is_removed=is_removed)
+            for message, reason in obsolete:
                 outbox.record_outcome(message, reason, now)
-            if due := _hold_back_refused(receiver, queue, [message for message in due if message.id in waiting], now_s):
+
+            remaining = [message for message in due if message.id in waiting]
+            if due := _hold_back_refused(receiver, queue, remaining, now_s):
                 queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
                 for message in queue.attempt.messages:
                     message.is_untried = False
                 self._start(queue.attempt)
+
+    def _update_creation_times(self, outbox: NotificationOutbox) -> None:
+        """Note when each new message of an alarm was made, and forget those that no longer wait."""
+        previous, self._made_s = self._made_s, {}
+        for waiting in outbox.waiting.values():
+            for message in waiting.values():
+                if message.through is None:
+                    self._made_s[message.id] = previous.get(message.id, self._to_monotonic(message.made_at, outbox))
 
 
 def _set_reason(destination: Destination, retry: _Retry, reason: str) -> None:
@@ -287,14 +303,15 @@ def _select_due(
     }
     if not receiver.is_person:
         return waiting if has_allowance[False] else []
+
     is_quiet = receiver.quiet is not None and now in receiver.quiet
-    return [
-        message
-        for message in waiting
-        if has_allowance[message.is_critical]
-        and (message.is_critical or not is_quiet)
-        and tracker.muted.get(message.key, now) <= now
-    ]
+    due = []
+    for message in waiting:
+        is_muted = tracker.muted.get(message.key, now) > now
+        may_disturb = message.is_critical or not is_quiet
+        if has_allowance[message.is_critical] and may_disturb and not is_muted:
+            due.append(message)
+    return due
 
 
 def _find_obsolete(
@@ -313,13 +330,16 @@ def _find_obsolete(
     ends = {message.number: message for message in alarms if message.number and message.is_end}
     # A failure from before a restart does not count, because the destination may work again.
     failure = queue.failure if queue.failure is not None and queue.failure.count else None
+
     for message in alarms:
         start, end = starts.get(message.number), ends.get(message.number)
         refusal = queue.refusals.get(message.id)
         problem = refusal or failure or (start and queue.refusals.get(start.id))
         # The end is still owed to a destination that has had the start, and to a lamp that another alarm switched on.
         is_unheard = start is not None and start.id in old_ids and not (receiver.over and message.is_end)
-        if end is not None and problem and (is_unheard or ((refusal or is_removed) and end.id in old_ids)):
+        is_end_expired = end is not None and end.id in old_ids and (refusal is not None or is_removed)
+
+        if end is not None and problem and (is_unheard or is_end_expired):
             obsolete.append((message, f"dropped, over and too old: {problem.reason}"))
         elif end is not None and refusal and message.fields["event"] == "confirmed":
             obsolete.append((message, f"dropped, over: {refusal.reason}"))
@@ -348,8 +368,11 @@ def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification
         # These may refuse a start and accept its end, so they get one message of an alarm in each attempt.
         if message.number and (refusal is not None or receiver.kind in ("http", "mqtt", "kafka")):
             busy_numbers.add(message.number)
+
     # A combined message is refused as a whole, so a text that was refused is not combined with new ones.
-    return (fresh or retried) if receiver.is_person else [*retried, *fresh]
+    if receiver.is_person:
+        return fresh or retried
+    return [*retried, *fresh]
 
 
 def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:

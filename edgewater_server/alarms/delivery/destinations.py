@@ -10,7 +10,6 @@ destinations of their receiver.
 
 from __future__ import annotations
 
-import itertools
 import logging
 import re
 from collections.abc import Collection, Mapping
@@ -66,9 +65,12 @@ def _make_label(kind: str, place: str) -> str:
         return place
     if (url := _URL.fullmatch(place)) is None:
         return kind
+
     scheme, authority, rest = url.groups()
     # Many chat URLs have a token in place of the host. A password with an unencoded slash looks like a port.
-    return scheme if kind == "chat" or (":" in authority and "@" in rest) else scheme + authority.rpartition("@")[2]
+    if kind == "chat" or (":" in authority and "@" in rest):
+        return scheme
+    return scheme + authority.rpartition("@")[2]
 
 
 def _get_address(settings: Receiver) -> object:
@@ -95,7 +97,7 @@ class DestinationBook:
             for entry in msgspec.json.decode(self._stored, type=prepare_type(list[_Entry]), dec_hook=_decode_schedule):
                 self._entries[Destination(entry.settings.name, entry.label)] = entry
         except FileNotFoundError:
-            pass
+            pass  # This is the first start.
         except (OSError, *DECODE_ERRORS, RejectError, ZoneInfoNotFoundError) as error:
             _log.warning("%s cannot be read: %s; %s", file, error, _WITHOUT_FILE)
 
@@ -114,8 +116,12 @@ class DestinationBook:
         self._store()
 
     def _choose_key(self, name: str, label: str) -> Destination:
-        keys = (Destination(name, label if n == 1 else f"{label} #{n}") for n in itertools.count(1))
-        return next(key for key in keys if key not in self._entries)
+        key = Destination(name, label)
+        number = 1
+        while key in self._entries:
+            number += 1
+            key = Destination(name, f"{label} #{number}")
+        return key
 
     def forget_removed(self, used: Collection[Destination]) -> None:
         """Forget the removed destinations that `used` does not refer to."""
@@ -133,6 +139,7 @@ class DestinationBook:
         )
         if content == self._stored:
             return
+
         try:
             self._file.parent.mkdir(parents=True, exist_ok=True)
             with open_replacement(self._file, Sync.FILE_AND_FOLDER, mode=0o600) as file:
@@ -161,10 +168,13 @@ class DestinationBook:
         That is normally itself, even if it was removed. It is another one if the receiver was renamed, and all
         destinations of the receiver if its label is unknown.
         """
-        return [
-            key if self.is_current(key) else self._by_address.get(_get_address(self[key]), key)
-            for key in self._list_known(destination)
-        ]
+        destinations = []
+        for key in self._list_known(destination):
+            if self.is_current(key):
+                destinations.append(key)
+            else:
+                destinations.append(self._by_address.get(_get_address(self[key]), key))
+        return destinations
 
     def _list_known(self, destination: Destination) -> list[Destination]:
         if destination in self._entries:

@@ -77,6 +77,7 @@ class NotificationOutbox:
         self._closed_numbers: set[str] = set()
         self._rows: dict[tuple[str, Destination], dict[str, Any]] = {}
         book.set_receivers(receivers)
+
         rows = sorted(_query_relevant_messages(snapshot), key=_get_position)
         self._last_position = max(map(_get_position, rows), default=0)
         for row in rows:
@@ -92,12 +93,15 @@ class NotificationOutbox:
             message.failure = row.get("failure") or ""
             message.failed_at = row.get("failed_at")
             self.add(message)
-        self._update_routes(message, "" if row["is_waiting"] else row["answer"])
+            self._update_routes(message, "")
+        else:
+            self._update_routes(message, row["answer"])
 
     def _update_routes(self, message: Notification, answer: str) -> None:
         """Note that an alarm's message was queued (`answer` is empty) or is finished."""
         if not message.number:
             return
+
         alarm = self._alarms.setdefault(message.number, _AlarmRoutes(message.fields))
         if message.is_end:
             self._closed_numbers.add(message.number)
@@ -130,6 +134,7 @@ class NotificationOutbox:
             digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
             message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
             fields = {**self._get_fields(entry, device_details(entry.device)), "event": event, "text": text}
+
             made_at = now + timedelta(microseconds=order)
             self._last_position += 1
             for destination in self._list_destinations(entry):
@@ -153,12 +158,14 @@ class NotificationOutbox:
         """Yield the settings of each destination of each alarm, with the fields that its address may contain."""
         for entry in entries:
             fields = self._get_fields(entry, {})
-            yield from ((self.book[destination], fields) for destination in self._list_destinations(entry))
+            for destination in self._list_destinations(entry):
+                yield self.book[destination], fields
 
     def _store(self, message: Notification, **columns: Any) -> None:
         settings = self.book[message.destination]
         if message.fields["event"] == "confirmed" and (settings.is_person or settings.over):
-            return
+            return  # Only programs are told of an acknowledgement.
+
         self.add(message)
         self._update_routes(message, "")
         self._write(message, made_at=message.made_at, position=message.position, **message.fields, **columns)
@@ -230,11 +237,13 @@ class NotificationOutbox:
         """Return the rows to store that have accumulated since the last call, by table."""
         if not self._rows:
             return {}
+
         rows = [
             {"message": message_id, "receiver": receiver, "destination": label or None, "changed_at": now, **columns}
             for (message_id, (receiver, label)), columns in self._rows.items()
         ]
         self._rows = {}
+
         waiting_numbers = {message.number for waiting in self.waiting.values() for message in waiting.values()}
         for number in self._closed_numbers - waiting_numbers:
             del self._alarms[number]
@@ -246,6 +255,7 @@ def _query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]
     """Return the waiting messages, and all messages of the alarms that are open or have one waiting."""
     if MESSAGES not in snapshot.tables:
         return []
+
     condition = "is_waiting"
     if ALARMS in snapshot.tables and "number" in {column.name for column in snapshot.columns(MESSAGES)}:
         condition += f""" OR number IN (SELECT number FROM messages WHERE is_waiting

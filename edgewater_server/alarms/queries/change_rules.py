@@ -145,7 +145,11 @@ class _Source:
 
     def watch(self, key: _SeriesKey) -> _WatchedSeries | None:
         rules = self.list_rules(key)
-        return _WatchedSeries(key[0], rules, self.get_lateness_s(key[0])) if rules else None
+        if not rules:
+            return None
+
+        device, _ = key
+        return _WatchedSeries(device, rules, self.get_lateness_s(device))
 
 
 class _LiveSource:

@@ -151,7 +151,7 @@ class _Track:
         largest = value - values[lows[0]]
         for change in self._changes:
             if not largest > change.amount:
-                break
+                break  # The changes are sorted by amount.
             first = lows[bisect_left(lows, -change.amount, key=lambda low: values[low] - value) - 1]
             if self._times[index] - self._times[first] < change.within_s:
                 self._add_pair(change, first, index)
@@ -196,7 +196,7 @@ class _Track:
         """Forget the values and episodes that arrived before `start_s`, and the delays that only they needed."""
         kept_indexes = [index for index, received_s in enumerate(self._arrivals) if received_s >= start_s]
         for column in (self._times, self._values, self._arrivals):
-            column[:] = array("d", map(column.__getitem__, kept_indexes))
+            column[:] = array("d", [column[index] for index in kept_indexes])
         del self._lows[:]
         self._restore_lows(len(kept_indexes))
 

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Any
 
 import msgspec
 
@@ -49,20 +50,24 @@ def _run_rule_query(
     rows = snapshot.query(alarm.sql, timeout_s=TIMEOUT_S).arrow()
     if "device" not in rows.column_names:
         raise RejectError("the query has no column named device; add one to its SELECT")
+
     occurrences = []
     for row in rows.to_pylist():
         device = str(row.pop("device"))
         reading = str(row.pop("reading", None) or alarm.reading)
         try:
-            value, bound = (
-                None if (cell := row.pop(name, None)) is None else float(cell) for name in ("value", "bound")
-            )
+            value = _to_number(row.pop("value", None))
+            bound = _to_number(row.pop("bound", None))
         except (TypeError, ValueError):
             raise RejectError("the query's columns value and bound must be numbers; rename them") from None
         if alarm.watches(device, device_details(device)):
             more = {name: "" if cell is None else str(cell) for name, cell in row.items()}
             occurrences.append(Occurrence(alarm, device, reading, now, None, value, bound, more=more))
     return occurrences
+
+
+def _to_number(cell: Any) -> float | None:
+    return None if cell is None else float(cell)
 
 
 class _Condition(msgspec.Struct):
@@ -85,12 +90,11 @@ class QueryEvaluator:
     def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, clock: Clock) -> None:
         self._timeline = timeline
         self._clock = clock
-        self._conditions = {
-            msgspec.json.decode(name.removeprefix("row "), type=prepare_type(AlarmKey)): msgspec.msgpack.decode(
-                value, type=prepare_type(_Condition)
-            )
-            for name, value in stored["queries", "row"].items()
-        }
+        self._conditions: dict[AlarmKey, _Condition] = {}
+        for name, value in stored["queries", "row"].items():
+            key = msgspec.json.decode(name.removeprefix("row "), type=prepare_type(AlarmKey))
+            self._conditions[key] = msgspec.msgpack.decode(value, type=prepare_type(_Condition))
+
         self._changed: set[AlarmKey] = set()
         self._changes = ChangeEvaluator(timeline)
         self.problems: dict[str, str] = {}
@@ -117,11 +121,14 @@ class QueryEvaluator:
         self._due_s: dict[str, float] = {}
         """When the group of each rule is due, if the rule has been evaluated since its hours began."""
         self.problems.clear()
+
         for key, condition in [*self._conditions.items()]:
-            rule = self._rules.get(key[0])
-            is_watched = rule is not None and rule.watches(key[1], device_details(key[1]))
+            rule_name, device, _, _ = key
+            rule = self._rules.get(rule_name)
+            is_watched = rule is not None and rule.watches(device, device_details(device))
             if key not in self._raised and not (rule and is_watched and condition.query == _checksum(rule)):
                 self._forget(key)
+
         now = self._timeline.now
         steady = self._timeline.steady
         for key, occurrence in self._raised.items():
@@ -192,6 +199,7 @@ class QueryEvaluator:
         query = _checksum(alarm)
         current = {occurrence.key: occurrence for occurrence in occurrences}
         ended: list[Occurrence | None] = []
+
         for key, occurrence in current.items():
             condition = self._conditions.get(key)
             if condition is None or condition.first_false or condition.query != query:
@@ -202,16 +210,19 @@ class QueryEvaluator:
             condition.query = query
             condition.last_true = steady
             condition.first_false = None
+
             if condition.is_raised(alarm) != (key in self._raised):
                 self._changed.add(key)
                 if key in self._raised:  # `for` has been made longer.
                     ended.append(replace(self._raised.pop(key), until=self._timeline.now, reason=RULE_CHANGED))
                 else:
                     self._raised[key] = replace(occurrence, since=condition.since)
+
         for key in known_keys:
             condition = self._conditions[key]
             if key in current:
                 continue
+
             if condition.first_false is None:
                 condition.first_false = steady
                 self._changed.add(key)
@@ -227,7 +238,9 @@ class QueryEvaluator:
         """Drop a condition, and return its ended alarm if it had one."""
         self._forget(key)
         occurrence = self._raised.pop(key, None)
-        return occurrence and replace(occurrence, until=self._timeline.now, reason=reason)
+        if occurrence is None:
+            return None
+        return replace(occurrence, until=self._timeline.now, reason=reason)
 
     def _forget(self, key: AlarmKey) -> None:
         del self._conditions[key]
@@ -236,12 +249,13 @@ class QueryEvaluator:
     def take_changes(self) -> dict[str, StateEntries]:
         """Return the state that has changed since the last call, by step name."""
         changed, self._changed = self._changed, set()
-        entries = {
-            f"row {msgspec.json.encode(key).decode()}": (
-                msgspec.msgpack.encode(self._conditions[key]) if key in self._conditions else TOMBSTONE
-            )
-            for key in changed
-        }
+        entries = {}
+        for key in changed:
+            name = f"row {msgspec.json.encode(key).decode()}"
+            if key in self._conditions:
+                entries[name] = msgspec.msgpack.encode(self._conditions[key])
+            else:
+                entries[name] = TOMBSTONE
         return {"queries": entries}
 
 

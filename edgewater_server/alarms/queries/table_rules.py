@@ -77,7 +77,8 @@ class TableRule:
         for row in rows:
             seen_s = row["seen_s"]
             if seen_s < newest_s:
-                continue
+                continue  # Only the newest row counts, and this one came after it.
+
             newest_s = seen_s
             start_s = row["tick"] * rule.every_s
             end_s = self._find_end_s(device, seen_s, row["received_s"]) if row["is_live"] else seen_s + rule.lasts_s

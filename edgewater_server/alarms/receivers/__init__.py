@@ -34,7 +34,6 @@ def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Ou
 
     An exception means that the destination has failed. The messages without an outcome must then be sent again.
     """
-    send: Transport = importlib.import_module(
-        f".{'webhook' if receiver.kind == 'http' else receiver.kind}", __name__
-    ).send
+    module_name = "webhook" if receiver.kind == "http" else receiver.kind
+    send: Transport = importlib.import_module(f".{module_name}", __name__).send
     yield from send(receiver, messages)

@@ -27,10 +27,13 @@ class WebAddress:
 
     def format_url(self, fields: Mapping[str, str]) -> str:
         """Return the URL without the credentials, and with its placeholders filled in."""
-        # A value of dots would climb up the path, even if it was encoded.
-        return self.origin + fill_template(
-            self.target, fields, lambda text: quote(text, safe="") if text.strip(".") else "-" * len(text)
-        )
+        return self.origin + fill_template(self.target, fields, _encode_field)
+
+
+def _encode_field(text: str) -> str:
+    if not text.strip("."):
+        return "-" * len(text)  # A value of dots would climb up the path, even if it was encoded.
+    return quote(text, safe="")
 
 
 @dataclass(frozen=True, slots=True)

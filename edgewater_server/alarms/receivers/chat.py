@@ -28,25 +28,30 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
         import apprise  # an optional dependency
     except ModuleNotFoundError:
         raise StopError(f"chat services need apprise; install it: {advise_install('chat')}") from None
+
     # They would log the URLs, which contain secrets.
     logging.getLogger("apprise").disabled = True
     logging.getLogger("urllib3").setLevel(logging.CRITICAL)
     services = apprise.Apprise(asset=apprise.AppriseAsset(http_redirects=False))
     if not services.add(resolve_secret(receiver.places[0])):
         raise StopError("apprise does not support this URL")
+
     size_max = min(_BYTES_MAX, *(service.body_maxlen or _BYTES_MAX for service in services))
     lines_max = min(service.body_max_line_count or _BYTES_MAX for service in services)
     is_escaped = any(service.notify_format != apprise.NotifyFormat.TEXT for service in services)
 
     def fits(text: str) -> bool:
         # Some services count bytes, and apprise escapes punctuation for those that take Markdown.
-        size = len(text.encode()) + (sum(map(_ESCAPED.__contains__, text)) if is_escaped else 0)
+        size = len(text.encode())
+        if is_escaped:
+            size += sum(character in _ESCAPED for character in text)
         return size <= size_max and text.count("\n") < lines_max
 
-    text, shown = _shorten(messages, fits)
+    text, included = _shorten(messages, fits)
     if not services.notify(body=text, body_format=apprise.NotifyFormat.TEXT):
         raise StopError("the chat service did not accept the message")
-    yield from (SENT if index in shown else COUNTED for index in range(len(messages)))
+    for index in range(len(messages)):
+        yield SENT if index in included else COUNTED
 
 
 def _shorten(messages: Sequence[Notification], fits: Callable[[str], bool]) -> tuple[str, set[int]]:
@@ -57,13 +62,18 @@ def _shorten(messages: Sequence[Notification], fits: Callable[[str], bool]) -> t
     ranked = sorted(range(len(texts)), key=lambda index: (messages[index].is_end, not messages[index].is_critical))
 
     def join(lines: list[str]) -> str:
-        return "\n".join(lines) + (f" ... and {len(texts) - len(lines)} more" if len(lines) < len(texts) else "")
+        text = "\n".join(lines)
+        if len(lines) < len(texts):
+            text += f" ... and {len(texts) - len(lines)} more"
+        return text
 
     count = 0
     while fits(join([texts[index] for index in ranked[: count + 1]])):
         count += 1
     if count:
         return join([texts[index] for index in sorted(ranked[:count])]), set(ranked[:count])
+
+    # Not even one message fits.
     first = texts[ranked[0]][:_BYTES_MAX]
     while first and not fits(join([f"{first}..."])):
         first = first[:-1]

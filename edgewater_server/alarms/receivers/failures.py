@@ -37,6 +37,7 @@ def describe_delivery_error(error: BaseException) -> str:
             return "the request timed out"
         if isinstance(error, OSError) and error.strerror:
             return error.strerror
+
         wrapped = (inner for inner in (error.__cause__, *error.args) if isinstance(inner, BaseException))
         if (cause := next(wrapped, error.__context__ if isinstance(error, OSError) else None)) is None:
             break

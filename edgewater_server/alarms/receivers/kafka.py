@@ -85,6 +85,7 @@ def connect(receiver: Receiver) -> Any:
         identity=receiver.identity,
         ca_file="" if receiver.identity else receiver.ca_file,
     )
+
     try:
         return create_client(
             KafkaProducer,

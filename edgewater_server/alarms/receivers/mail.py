@@ -80,6 +80,7 @@ def _build_mail(receiver: Receiver, messages: Sequence[Notification]) -> EmailMe
     mail["Subject"] = _Subject(first if len(messages) == 1 else f"{len(messages)} alarms: {first}")
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"
     mail["Auto-Submitted"] = "auto-generated"  # RFC 3834: this prevents out-of-office replies.
+
     paragraphs = ["\n".join(message.fields["text"] for message in messages)]
     last_fields = {message.number: message.fields for message in messages if message.number}
     paragraphs += [_describe_alarm(fields, receiver.mail.get("timezone", "")) for fields in last_fields.values()]
@@ -118,6 +119,7 @@ def _connect(receiver: Receiver) -> Iterator[smtplib.SMTP]:
     # than none.
     is_verified = receiver.ca_file or ((user or url.lower().startswith("smtps:")) and not is_loopback(server.host))
     context = make_tls_context(receiver) if is_verified else None
+
     with contextlib.closing(_open(server, context)) as client:
         client.ehlo_or_helo_if_needed()
         if not server.is_tls and (context is not None or client.has_extn("starttls")):
@@ -146,6 +148,7 @@ def _log_in(client: smtplib.SMTP, user: str, password: str) -> None:
     if (user + password).isascii() and {"PLAIN", "LOGIN", "CRAM-MD5"}.intersection(mechanisms):
         client.login(user, password)
         return
+
     if "PLAIN" in mechanisms:
         code, text = client.docmd("AUTH", "PLAIN " + encode(f"\0{user}\0{password}"))
     elif "LOGIN" in mechanisms:

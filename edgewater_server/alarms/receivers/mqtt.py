@@ -100,8 +100,10 @@ def _connect(receiver: Receiver) -> Iterator[_Connection]:
         address = replace(address, user=resolve_secret(receiver.user))
     if receiver.password:
         address = replace(address, password=resolve_secret(receiver.password))
+
     problem = "check its port, and whether it needs mqtts://"
-    for version_5 in (False,) if str(address) in _without_version_5 else (True, False):
+    attempts = (False,) if str(address) in _without_version_5 else (True, False)
+    for version_5 in attempts:
         with contextlib.closing(_Connection(receiver, address, version_5=version_5)) as connection:
             reason = connection.connect()
             if reason is None:
@@ -114,5 +116,6 @@ def _connect(receiver: Receiver) -> Iterator[_Connection]:
                 raise StopError(f"the broker refuses the connection: {reason}")
             yield connection
             return
+
     _without_version_5.discard(str(address))
     raise StopError(f"the broker did not accept the connection: {problem}")

@@ -21,7 +21,8 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     file, _, name = receiver.places[0].rpartition(":")
     try:
         # A receiver that was removed from the settings has no loaded function.
-        (receiver.function or getattr(load_module(Path(receiver.folder, file)), name))(documents)
+        function = receiver.function or getattr(load_module(Path(receiver.folder, file)), name)
+        function(documents)
     except Exception as error:
         raise StopError(redact_url(f"{receiver.places[0]}: {type(error).__name__}: {error}")) from error
     yield from [SENT] * len(messages)

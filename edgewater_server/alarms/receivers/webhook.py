@@ -49,11 +49,13 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
     address = parse_web_address(resolve_secret(receiver.places[0]))
     headers = _build_headers(receiver, address)
     key = _decode_key(resolve_secret(receiver.secret))
+
     with _create_pool(receiver, address) as pool:
         for message in messages:
             url = address.format_url(get_template_fields(message))
             content = build_payload(receiver, message)
             response = _post(pool, url, content, headers | _sign(message.id, content, key))
+
             status = response.status
             after_s = _parse_retry_after(response.headers)
             is_own_target = message.through is None and url != address.format_url({}) and not after_s
@@ -61,13 +63,11 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
                 yield SENT
             elif status in _CONTENT_REFUSED or (is_own_target and status in _TARGET_REFUSED):
                 yield Outcome(f"refused with {status}", is_refusal=True)
+            elif status < HTTPStatus.BAD_REQUEST:
+                advice = "redirects are not followed, so write the final address"
+                raise RetryLaterError(f"HTTP status {status}; {advice}", after_s)
             else:
-                advice = (
-                    "; redirects are not followed, so write the final address"
-                    if status < HTTPStatus.BAD_REQUEST
-                    else ""
-                )
-                raise RetryLaterError(f"HTTP status {status}{advice}", after_s)
+                raise RetryLaterError(f"HTTP status {status}", after_s)
 
 
 def _post(
@@ -94,6 +94,7 @@ def _create_pool(receiver: Receiver, address: WebAddress) -> urllib3.PoolManager
     proxy_url = urllib.request.getproxies().get(scheme)
     if not proxy_url or urllib.request.proxy_bypass(host):
         return urllib3.PoolManager(timeout=TIMEOUT_S, retries=False, ssl_context=context)
+
     try:
         proxy = parse_web_address(proxy_url if "://" in proxy_url else f"http://{proxy_url}")
     except SettingsError as error:
@@ -120,10 +121,11 @@ def _format_basic_login(address: WebAddress) -> str:
 
 
 def _decode_key(secret: str) -> bytes:
+    if not secret.startswith("whsec_"):
+        return secret.encode()
+
     try:
-        return (
-            base64.b64decode(secret.removeprefix("whsec_") + "==") if secret.startswith("whsec_") else secret.encode()
-        )
+        return base64.b64decode(secret.removeprefix("whsec_") + "==")
     except binascii.Error:
         raise StopError("the secret starts with whsec_, but the rest is not Base64; copy it again") from None
 
@@ -142,8 +144,12 @@ def _parse_retry_after(headers: Mapping[str, str]) -> float:
     value = headers.get("Retry-After", "").strip()
     if value.isdecimal():
         return float(value)
+
     until_s = _parse_date(value)
-    return max(0.0, until_s - (_parse_date(headers.get("Date", "")) or time.time())) if until_s else 0.0
+    if not until_s:
+        return 0.0
+    server_now_s = _parse_date(headers.get("Date", "")) or time.time()
+    return max(0.0, until_s - server_now_s)
 
 
 def _parse_date(text: str) -> float:

@@ -67,17 +67,18 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
     stack = observe_stack(directory)
     report = build_status_report(stack, None)
     running = {process["name"] for process in report["processes"] if process["state"] == "running"}
+    partitions = {}
+    for worker in report["workers"]:
+        if worker["name"] in running and worker["job"] == DEFAULT_JOB:
+            for partition in worker["partitions"]:
+                partitions[partition["partition"]] = partition
+
     status: IngestStatus = {
         "at": report["at"],
         "processes": report["processes"],
         "bridges": report["bridges"],
         "devices": read_presence_list(stack) if needs_devices else {"at": report["at"], "known": 0, "devices": []},
-        "partitions": {
-            partition["partition"]: partition
-            for worker in report["workers"]
-            if worker["name"] in running and worker["job"] == DEFAULT_JOB
-            for partition in worker["partitions"]
-        },
+        "partitions": partitions,
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
@@ -103,8 +104,8 @@ def _adapt_to_bridges(status: IngestStatus, stack: StackObservation) -> IngestSt
 
 def _measure_workers_age_s(report: StatusReport, reported: Collection[int]) -> float:
     workers = {worker["name"]: worker for worker in report["workers"] if worker["job"] == DEFAULT_JOB}
-    known = {partition["partition"] for worker in workers.values() for partition in worker["partitions"]}
-    if not known.issubset(reported):
+    assigned = {partition["partition"] for worker in workers.values() for partition in worker["partitions"]}
+    if not assigned.issubset(reported):
         return math.inf
 
     running = [process for process in report["processes"] if process["state"] == "running"]
@@ -120,6 +121,7 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
 
     if stack.cluster.problem:
         return status | {"processes": [], "bridges": [], "gaps": ["the message log"]}
+
     gone = {
         name
         for name, service in stack.cluster.services.items()
@@ -133,6 +135,7 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
         for process in status["processes"]
         if process["state"] == "running" and process["name"] in workers
     ]
+
     return status | {
         "partitions_age_s": status["at"] - min([status["at"], *written_at]),
         "processes": [process for process in status["processes"] if process["name"] not in gone],
@@ -145,22 +148,27 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
 def allow_for_workers(document: IngestStatus, committed_until: datetime | None) -> datetime | None:
     """Move `committed_until` back by the age of the workers' reports, since a worker that hangs reports no lag."""
     age_s = document.get("workers_age_s", 0.0)
-    return None if committed_until is None or age_s == math.inf else committed_until - timedelta(seconds=age_s)
+    if committed_until is None or age_s == math.inf:
+        return None
+    return committed_until - timedelta(seconds=age_s)
 
 
 def list_disconnected_services(document: IngestStatus) -> list[str]:
     """Return the services that should receive data from devices, but are not running or not connected."""
-    bridges = {service["name"]: service for service in document["bridges"]}
     services = _list_ingest_processes(document)
-    disconnected = {
-        service["name"] for service in services if service["state"] != "running" or service["detail"].startswith("MQTT")
-    }
-    disconnected |= {
-        name
-        for name, service in bridges.items()
-        if any(broker["state"] != "connected" for broker in service["brokers"])
-    }
-    return sorted(disconnected) or document.get("gaps") or ([] if services else ["a bridge"])
+    disconnected = set()
+    for service in services:
+        if service["state"] != "running" or service["detail"].startswith("MQTT"):
+            disconnected.add(service["name"])
+    for bridge in document["bridges"]:
+        if any(broker["state"] != "connected" for broker in bridge["brokers"]):
+            disconnected.add(bridge["name"])
+
+    if disconnected:
+        return sorted(disconnected)
+    if gaps := document.get("gaps"):
+        return gaps
+    return [] if services else ["a bridge"]
 
 
 def identify_ingest_processes(document: IngestStatus) -> str:

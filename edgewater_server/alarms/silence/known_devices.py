@@ -53,13 +53,18 @@ class KnownDevices:
     def take_changes(self, *, exact: bool) -> StateEntries:
         """Return the entries to store. If `exact`, they include every last-seen time that has changed."""
         precision_s = 0.0 if exact else _STORED_PRECISION_S
-        changed = {
-            name: device
-            for name, device in self._devices.items()
-            if (stored := self._stored.get(name)) is None
-            or abs(device["seen_at"] - stored["seen_at"]) > precision_s
-            or bool(device["usual_s"] and device["regular"]) != bool(stored["usual_s"] and stored["regular"])
-        }
+        changed = {}
+        for name, device in self._devices.items():
+            stored = self._stored.get(name)
+            if stored is None or _has_changed(device, stored, precision_s):
+                changed[name] = device
+
         entries = {f"device {name}": TOMBSTONE for name in self._stored.keys() - self._devices.keys()}
         self._stored = {name: changed.get(name) or self._stored[name] for name in self._devices}
         return entries | {f"device {name}": msgspec.msgpack.encode(device) for name, device in changed.items()}
+
+
+def _has_changed(device: DevicePresence, stored: DevicePresence, precision_s: float) -> bool:
+    is_regular = bool(device["usual_s"] and device["regular"])
+    was_regular = bool(stored["usual_s"] and stored["regular"])
+    return is_regular != was_regular or abs(device["seen_at"] - stored["seen_at"]) > precision_s

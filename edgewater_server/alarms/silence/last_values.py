@@ -192,7 +192,7 @@ class LastValues:
         self._changed.add((source, device))
         last.is_numeric |= kind == _NUMBER
         if kind == _NULL or steady_s < last.steady_s:
-            return
+            return  # Neither a null nor an older value ends a silence.
 
         last.steady_s, last.wall_s, last.position = steady_s, wall_s, position
         if int(steady_s) not in last.arrivals_s:

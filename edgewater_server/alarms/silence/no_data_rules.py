@@ -2,7 +2,7 @@
 
 Silence is counted only from the time when all brokers, bridges and mappings were up. So neither their outage nor a
 lagging worker makes a device look silent. A restart of the alarm service alone changes nothing. Silence is measured in
-steady time (see `timeline.py`).
+steady time (see `../timeline.py`).
 
 The alarm of a device that belongs to a site is delayed until another device there is seen after the first was due,
 which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
@@ -160,6 +160,7 @@ class NoDataEvaluator:
         self.sightings = None
         if not rules:
             return []
+
         now = self._convert(document["devices"]["at"])
         devices = {item["device"]: item for item in document["devices"]["devices"]}
         # A device that is missing from an incomplete list may still be online.
@@ -168,6 +169,7 @@ class NoDataEvaluator:
         if is_complete and "gaps" in document:  # Only a cluster's status has this key.
             devices = self._known.add_unlisted(devices, now.wall_s, device_details)
         self._update_seen(devices)
+
         last_seen = dict.fromkeys(registered, listening.since if listening and is_complete else now)
         last_seen |= {name: self._seen[name] for name in devices}
         children = [name for name in last_seen if get_gateway(name) and not may_be_silent(device_details(name))]
@@ -184,21 +186,26 @@ class NoDataEvaluator:
             for name, at in last_seen.items():
                 if not may_be_silent(device_details(name)) and not (name in devices and devices[name]["ended"]):
                     sites[device_details(name).get(alarm.together, "")][name] = at
+
             for occurrence in [item for item in self._silent.values() if item.alarm.name == alarm.name]:
                 members = sites.get(occurrence.site, {}) if is_complete or occurrence.site in sites else None
                 if occurrence.device and (is_complete or occurrence.device in devices):
                     members = {occurrence.device: now}
                 if end := self._find_end(watches, occurrence, devices, members, now, device_details):
-                    ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(end[0]), reason=end[1]))
+                    until_s, reason = end
+                    ended.append(replace(self._silent.pop(occurrence.key), until=_to_datetime(until_s), reason=reason))
+
             by_gateway = self._group_children(alarm, children, devices)
             if is_complete:
                 ended += self._end_bus_alarms(watches, by_gateway, now)
             earlier = {*self._silent}
-            for site in sites if alarm.is_active_at(_to_datetime(now.wall_s)) else ():
-                self._evaluate_site(watches, site, sites[site], devices, now.steady_s)
+            if alarm.is_active_at(_to_datetime(now.wall_s)):
+                for site, site_seen in sites.items():
+                    self._evaluate_site(watches, site, site_seen, devices, now.steady_s)
             self._merge_bus_alarms(watches, by_gateway, earlier)
             if len(self.notices) < WARNINGS_MAX and (notice := _check_send_intervals(watches, devices.values())):
                 self.notices.append(notice)
+
         if is_complete:
             self._seen = {name: self._seen[name] for name in devices}
             self._gateways_back_s = {name: at_s for name, at_s in self._gateways_back_s.items() if name in devices}
@@ -271,6 +278,7 @@ class NoDataEvaluator:
                 self.is_changed = True
             self._gateways_back_s |= dict.fromkeys(watches.all_gateways.intersection(names), seen.steady_s)
             return seen.wall_s, None
+
         if occurrence.device and may_be_silent(device_details(occurrence.device)):
             return now.wall_s, NOT_EXPECTED
         if members is not None and not any(map(watches, names)):
@@ -279,7 +287,9 @@ class NoDataEvaluator:
             return now.wall_s, OUTSIDE_HOURS
         # The status may be older than the one that raised the alarm, so the timeline's time counts too.
         silent_s = max(now.steady_s, self._timeline.steady.timestamp()) - since.steady_s
-        return (now.wall_s, RULE_CHANGED) if silent_s < (alarm.silent_s or 0.0) else None
+        if silent_s < (alarm.silent_s or 0.0):
+            return now.wall_s, RULE_CHANGED
+        return None
 
     def _evaluate_site(
         self,
@@ -291,30 +301,28 @@ class NoDataEvaluator:
     ) -> None:
         """Open an alarm for each overdue device of `site`, or one for the whole site."""
         if self._listening is None:
-            return
+            return  # During an outage of the server, every device looks silent.
+
         alarm = watches.rule
         from_s = max(self._listening.since.steady_s, self._listening.recovered_s.get((alarm.name, site), 0.0))
         due = {name: self._get_due_s(alarm, name, max(at.steady_s, from_s), devices) for name, at in last_seen.items()}
         late = [name for name, at in due.items() if at < now_s and watches(name)]
         if not late or (alarm.name, "", site, "") in self._silent:
-            return
+            return  # Nothing is overdue, or the site's alarm covers it.
+
         newest = max(last_seen.values())
         together = bool(site) and sum(map(watches.has_own_site, last_seen)) > 1
         # A device that sends only on events has no deadline, so the site's alarm does not wait for it.
-        if (
-            together
-            and newest.steady_s <= max(due[name] for name in late)
-            and not any(now_s <= at < math.inf for at in due.values())
-        ):
-            occurrences = [begin_silence(alarm, "", site, newest)]
-        else:
-            occurrences = [
-                begin_silence(alarm, name, "", last_seen[name])
-                for name in late
-                if not together or newest.steady_s > due[name]
-            ]
-        for occurrence in occurrences:
+        is_any_awaited = together and any(now_s <= at < math.inf for at in due.values())
+        if together and not is_any_awaited and newest.steady_s <= max(due[name] for name in late):
+            occurrence = begin_silence(alarm, "", site, newest)
             self._silent.setdefault(occurrence.key, occurrence)
+            return
+
+        for name in late:
+            if not together or newest.steady_s > due[name]:
+                occurrence = begin_silence(alarm, name, "", last_seen[name])
+                self._silent.setdefault(occurrence.key, occurrence)
 
     def _get_due_s(self, alarm: AlarmRule, name: str, since_s: float, devices: Mapping[str, DevicePresence]) -> float:
         """Return the steady time at which a device is overdue. It is infinite while its gateway may be the cause."""
@@ -322,9 +330,11 @@ class NoDataEvaluator:
         timeout_s = alarm.silent_s or _usual_timeout_s(devices.get(name))
         if not gateway_name:
             return since_s + timeout_s
+
         gateway = devices.get(gateway_name)
         if gateway is None or gateway["ended"] or gateway["silent"]:
             return math.inf
+
         if "back_at" in gateway:
             since_s = max(since_s, self._convert(gateway["back_at"]).steady_s)
         due_s = max(since_s, self._gateways_back_s.get(gateway_name, 0.0)) + timeout_s

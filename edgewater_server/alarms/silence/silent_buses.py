@@ -112,9 +112,11 @@ def _list_members(alarm: Occurrence, children: list[Child]) -> list[Child]:
 
 
 def _describe_bus(gateway: str, first: Occurrence, names: list[str]) -> Occurrence:
-    subject = (
-        "{watched} is silent on {count} devices behind it" if first.reading else "{count} devices behind it are silent"
-    )
+    if first.reading:
+        subject = "{watched} is silent on {count} devices behind it"
+    else:
+        subject = "{count} devices behind it are silent"
+
     rule = replace(first.alarm, text=f"{{name}}: {subject} ({{examples}}, ...)")
     fields = {"watched": first.reading, "count": str(len(names)), "examples": ", ".join(names[:_NAMED_MAX])}
     return replace(first, alarm=rule, device=gateway, reading=first.device, more=fields)

@@ -148,7 +148,8 @@ class SilentReadingEvaluator:
         for key, occurrence in [*self._silent.items()]:
             if end := self._find_end(occurrence, current):
                 del self._silent[key]
-                ended.append(replace(occurrence, until=datetime.fromtimestamp(end[0], UTC), reason=end[1]))
+                until_s, reason = end
+                ended.append(replace(occurrence, until=datetime.fromtimestamp(until_s, UTC), reason=reason))
 
         if is_reading:
             ended += self._end_bus_alarms(current)
@@ -236,7 +237,7 @@ class SilentReadingEvaluator:
         sender_name = get_gateway(name) or name
         sender = sightings.devices.get(sender_name)
         if sender is None and not (sightings.is_complete and name in sightings.registered):
-            return None
+            return None  # The device is not expected, or may only be missing from an incomplete list.
 
         seen = sightings.seen[sender_name] if sender else last_time
         timeout_s = _get_timeout_s(rule, last.arrivals_s, current.get_send_interval_s(sender_name))
@@ -255,7 +256,7 @@ class SilentReadingEvaluator:
         if present_s <= due_s or is_covered:
             return None
         if seen.steady_s > due_s:
-            return own_alarm
+            return own_alarm  # The sender is alive, so only this reading has stopped.
 
         # An agent that is alive may only be between two reports.
         away_s = max(timeout_s, SILENT_TIMES * sender["usual_s"]) if sender and sender["regular"] else timeout_s
@@ -264,7 +265,7 @@ class SilentReadingEvaluator:
         if newest is not None and newest.steady_s <= due_s:
             return begin_silence(rule, "", site, newest) if present_s > newest.steady_s + away_s else None
         if sender_name == name and name not in sightings.gateways:
-            return own_alarm
+            return own_alarm  # No other device depends on this one.
         return begin_silence(rule, sender_name, "", seen) if present_s > seen.steady_s + away_s else None
 
     def _find_end(self, occurrence: Occurrence, current: _Pass) -> tuple[float, str | None] | None:
@@ -286,7 +287,9 @@ class SilentReadingEvaluator:
         if not rule.is_active_at(self._timeline.now):
             return now_s, OUTSIDE_HOURS
         silent_s = self._timeline.steady.timestamp() - since_s
-        return (now_s, RULE_CHANGED) if silent_s < (rule.silent_s or 0.0) else None
+        if silent_s < (rule.silent_s or 0.0):
+            return now_s, RULE_CHANGED
+        return None
 
     def _explain_unwatched(self, occurrence: Occurrence, current: _Pass, devices: Collection[str]) -> str | None:
         """Return why the alarm's rule no longer covers it, or None if it does. `devices` have had the reading."""
@@ -336,7 +339,9 @@ def _find_last_seen(occurrence: Occurrence, current: _Pass) -> SteadyTime | None
     """Return when the gateway or site of an alarm was last seen."""
     if occurrence.site:
         return current.find_newest(occurrence.alarm.together, occurrence.site)
-    return current.sightings.seen[occurrence.device] if occurrence.device in current.sightings.devices else None
+    if occurrence.device in current.sightings.devices:
+        return current.sightings.seen[occurrence.device]
+    return None
 
 
 def _get_timeout_s(rule: AlarmRule, arrivals_s: list[int], send_interval_s: float) -> float:
@@ -347,6 +352,7 @@ def _get_timeout_s(rule: AlarmRule, arrivals_s: list[int], send_interval_s: floa
     gaps_s = [max(later - earlier, send_interval_s) for earlier, later in itertools.pairwise(arrivals_s)]
     if len(gaps_s) < 2:
         return max(_IRREGULAR_S, SILENT_TIMES * max([send_interval_s, *gaps_s]))
+
     usual_s = statistics.median(gaps_s)
     # Arrivals are whole seconds, and a single long outage must not make a reading irregular.
     spread_s = statistics.fmean(min(abs(gap_s - usual_s), usual_s) for gap_s in gaps_s)
@@ -384,6 +390,7 @@ def replay_silent_reading(
             FROM arrivals WINDOW by_time AS (PARTITION BY device ORDER BY received_at))
         SELECT *, epoch(coalesce(next_at, $2) - received_at) AS gap_s FROM gaps WHERE gap_s > $3"""  # noqa: S608 - quoted
     present = max(_find_newest_arrival(snapshot, table, since) for table in tables)
+
     occurrences = []
     for row in snapshot.query(sql, [since, present, rule.silent_s or _USUAL_MIN_S]).arrow().to_pylist():
         device = row["device"]

@@ -37,7 +37,9 @@ _STANDBY = b"standby"
 
 def _assign_roles(members: Mapping[str, bytes]) -> dict[str, bytes]:
     able = select_able_members({name: decode_report(data) for name, data in members.items()})
-    return dict.fromkeys(members, _STANDBY) | {min(able): _OWNER if len(members) > 1 else _ALONE}
+    roles = dict.fromkeys(members, _STANDBY)
+    roles[min(able)] = _OWNER if len(members) > 1 else _ALONE
+    return roles
 
 
 class GroupOwnership:
@@ -58,8 +60,9 @@ class GroupOwnership:
 
     def _get_latest_assignment(self) -> bytes:
         member = self._member
-        latest = None if member is None else member.latest
-        return b"" if latest is None else latest[1]
+        if member is None or (latest := member.latest) is None:
+            return b""
+        return latest[1]
 
     def _measure_failures(self) -> dict[str, float]:
         if self._links is None:
@@ -70,6 +73,7 @@ class GroupOwnership:
         member = self._member
         if member is None or (member.failure is not None and time.monotonic() > self._joined_s + _REFUSED_RETRY_S):
             member = self._member = self._join()
+
         if member.failure is not None:
             self._assignment = b""
             self.problem = str(member.failure)
@@ -78,6 +82,7 @@ class GroupOwnership:
             self.problem = ""
         elif not self.problem and time.monotonic() > self._joined_s + JOIN_TIMEOUT_S:
             self.problem = f"the log at {self._connection.bootstrap_servers} has not let it join group {ALARMS_GROUP}"
+
         if self._assignment == _STANDBY:
             return Role.STANDBY
         return Role.OWNER if self._assignment or self.problem else Role.UNDECIDED

@@ -37,8 +37,12 @@ class Edit:
 
     def affects(self, rule: AlarmRule, device: str) -> bool:
         """Return True if `rule`, which watches `device` and has its thresholds filled in, is new or changed for it."""
-        if rule.name in self.edited or rule.name not in self.rules:
-            return rule.name in self.edited
+        if rule.name in self.edited:
+            return True
+        if rule.name not in self.rules:
+            return False
+
+        # The rule itself is the same, but a value that it takes from the registry has changed for some device.
         details = _look_up(self.previous, device)
         before = self.rules[rule.name].resolve_for_device(details)
         is_same = (before.above, before.below, before.is_state) == (rule.above, rule.below, rule.is_state)
@@ -80,7 +84,8 @@ class EditDetector:
             values = registry.get(device)
             if values != previous.get(device):
                 self._changes[f"device {device}"] = TOMBSTONE if values is None else msgspec.msgpack.encode(values)
-            new, old = (version.get(device, version.get(ALL_DEVICES, {})) for version in (registry, previous))
+            new = registry.get(device, registry.get(ALL_DEVICES, {}))
+            old = previous.get(device, previous.get(ALL_DEVICES, {}))
             if new != old:
                 devices.add(device)
                 changed_keys.update(key for key, _ in new.items() ^ old.items())
@@ -110,8 +115,11 @@ class EditDetector:
 
 def _select_values(keys: Collection[str], device_details: DeviceDetails, registered: Iterable[str]) -> _Registry:
     """Return the defaults for `keys`, and the values of each device that has others."""
+    if not keys:
+        return {}
+
     registry: _Registry = {}
-    for device in (ALL_DEVICES, *registered) if keys else ():
+    for device in (ALL_DEVICES, *registered):
         values = {key: value for key, value in get_own_values(device_details(device)).items() if key in keys}
         if values != registry.get(ALL_DEVICES, {}):
             registry[device] = values
@@ -121,7 +129,8 @@ def _select_values(keys: Collection[str], device_details: DeviceDetails, registe
 def _look_up(registry: _Registry, device: str) -> Mapping[str, str]:
     """Return a device's values in a stored registry, whose entries include the defaults but nothing inherited."""
     defaults = registry.get(ALL_DEVICES, {})
-    own, gateway = (dict(registry.get(name, {}).items() - defaults.items()) for name in (device, get_gateway(device)))
+    own = dict(registry.get(device, {}).items() - defaults.items())
+    gateway = dict(registry.get(get_gateway(device), {}).items() - defaults.items())
     return inherit_values(own, gateway, defaults)
 
 

@@ -94,6 +94,7 @@ class ThresholdEvaluator:
         self._values = ValueReader(timeline, with_history=self._is_backtest)
         self._edits = EditDetector(stored)
         self._edit: Edit | None = None
+
         start: datetime = backtest_since or timeline.now - FIRST_RUN_LOOKBACK
         series = [
             msgspec.msgpack.decode(value, type=prepare_type(SeriesState))
@@ -106,10 +107,11 @@ class ThresholdEvaluator:
         self._is_first = not (backtest_since or stored_start or stored["judge", "seq"])
         self._series = {(item.device, item.reading, item.stream): item for item in series}
         self._changed = set[SeriesKey]() if stored_start else {*self._series}
-        progress = stored["limits", "progress"].get("progress")
-        self._progress = (
-            msgspec.msgpack.decode(progress, type=prepare_type(_Progress)) if progress else _Progress(start)
-        )
+
+        self._progress = _Progress(start)
+        if progress := stored["limits", "progress"].get("progress"):
+            self._progress = msgspec.msgpack.decode(progress, type=prepare_type(_Progress))
+
         self._scans: dict[str, TableScan] = {}
         self._add_scan("", start)
         if stream_starts := stored["limits", "streams"].get("streams"):
@@ -206,13 +208,13 @@ class ThresholdEvaluator:
 
     def _get_rules(self, key: SeriesKey) -> SeriesRules:
         if key not in self._rules_by_series:
-            details = self._device_details(key[0])
-            matching = [
-                alarms for watches, alarms in self._rules_by_reading[key[1:]].items() if watches(key[0], details)
-            ]
-            self._rules_by_series[key] = SeriesRules.from_rules(
-                [alarm.resolve_for_device(details) for alarms in matching for alarm in alarms]
-            )
+            device, reading, stream = key
+            details = self._device_details(device)
+            resolved = []
+            for watches, alarms in self._rules_by_reading[reading, stream].items():
+                if watches(device, details):
+                    resolved += [alarm.resolve_for_device(details) for alarm in alarms]
+            self._rules_by_series[key] = SeriesRules.from_rules(resolved)
         return self._rules_by_series[key]
 
     def evaluate(self, snapshot: InternalSnapshot, committed_until: datetime | None) -> Iterator[SeriesEvaluation]:
@@ -226,21 +228,23 @@ class ThresholdEvaluator:
             yield from self._apply_edit(snapshot, self._edit, first_times)
             self._edit = None
         self._progress.evaluated_at = self._timeline.ordered
+
         due = []
         if committed_until is not None:
             present = self._progress.present = Moment(committed_until + era.back, era)
             due = [key for key, at in self._deadlines.items() if at <= present.at and key not in first_times]
         evaluations = {key: self._begin_evaluation(key, first_times.get(key)) for key in (*first_times, *due)}
         starts = {key: evaluations[key].start for key in first_times}
+
         for key, values in self._values.read(snapshot, {key: at - era.back for key, at in starts.items()}):
             series = self._series[key]
             rules = self._get_rules(key)
             start = starts[key]
             for time_us, value, received_us, value_era in values:
                 if series.is_affected_by(rules, value) and (at := us_to_datetime(time_us)) >= start:
-                    evaluations[key].occurrences.extend(
-                        series.evaluate(rules, at, value, us_to_datetime(received_us), value_era)
-                    )
+                    ended = series.evaluate(rules, at, value, us_to_datetime(received_us), value_era)
+                    evaluations[key].occurrences.extend(ended)
+
         for key, evaluation in evaluations.items():
             evaluation.occurrences.extend(self._project(key))
             yield evaluation
@@ -302,6 +306,7 @@ class ThresholdEvaluator:
                 replays[key], starts[key] = plan
             if alarms and (key in starts or key in self._series):
                 changed[key] = alarms
+
         replayed = {key: SeriesState(*key) for key in changed}
         last_times: dict[SeriesKey, datetime] = {}
         for key, values in self._values.read(snapshot, starts):
@@ -316,6 +321,7 @@ class ThresholdEvaluator:
                 last_times[key] = at
                 if series.is_affected_by(rules, value):
                     series.evaluate(rules, at, value, received, era)
+
         for key, alarms in changed.items():
             yield self._finish_replay(key, alarms, replayed[key], last_times.get(key))
 
@@ -330,11 +336,15 @@ class ThresholdEvaluator:
             starts.append(series.spans[-1][0] - self._timeline.era.back)
         elif summary is not None and self._timeline.get_age_s(summary.received) > _VALUE_AGE_MAX.total_seconds():
             alarms = [rule for rule in alarms if rule.holds]
+
         rules = SeriesRules.from_rules(alarms)
         if summary is not None and rules.may_be_triggered(summary.low, summary.high, summary.has_watched_text):
             delay = timedelta(seconds=max(rule.hold_s + rule.ends_after_s for rule in alarms))
             starts += [summary.recent, min(summary.last, now) - delay - _REPLAY_PERIOD]
-        return (rules, self._timeline.find_earliest(min(starts))) if starts else None
+
+        if not starts:
+            return None
+        return rules, self._timeline.find_earliest(min(starts))
 
     def _finish_replay(
         self, key: SeriesKey, alarms: list[AlarmRule], replayed: SeriesState, last: datetime | None
@@ -343,6 +353,7 @@ class ThresholdEvaluator:
         series.replace_runs(alarms, replayed)
         names = {rule.name for rule in alarms}
         occurrences = [occurrence for occurrence in self._project(key) if occurrence.alarm.name in names]
+
         times = [last, series.projected_until, *(end for _, end in series.spans)]
         settled = max(filter(None, times), default=us_to_datetime(0))
         watching = {rule.name for rule in self._get_rules(key).alarms}
@@ -371,9 +382,10 @@ def _group_names_by_stream(rules: Iterable[AlarmRule]) -> dict[str, set[str]]:
 
 def _name_entry(key: SeriesKey) -> str:
     """Return the name under which a series is stored. A reading keeps the name that earlier releases gave it."""
-    if key[2]:
+    device, reading, stream = key
+    if stream:
         return f"column {msgspec.json.encode(key).decode()}"
-    return f"series {msgspec.json.encode(key[:2]).decode()}"
+    return f"series {msgspec.json.encode((device, reading)).decode()}"
 
 
 def _name_position_step(stream: str) -> str:

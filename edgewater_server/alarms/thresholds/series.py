@@ -6,7 +6,7 @@ alarm when it has lasted long enough. Time alone can also change a run, through 
 A rule on a state (`AlarmRule.is_state`) takes texts as values too. The other rules skip them.
 
 The state only ever reflects values. The time since the last value is applied to a copy (`project()`), because a value
-from that time may still arrive. All times are ordered times (see `timeline.py`).
+from that time may still arrive. All times are ordered times (see `../timeline.py`).
 """
 
 from __future__ import annotations
@@ -110,7 +110,9 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
         return self.since + self.skipped + timedelta(seconds=alarm.hold_s)
 
     def get_end_time(self, alarm: AlarmRule) -> datetime | None:
-        return self.over and self.over + self.skipped_over + timedelta(seconds=alarm.ends_after_s)
+        if self.over is None:
+            return None
+        return self.over + self.skipped_over + timedelta(seconds=alarm.ends_after_s)
 
 
 class SeriesState(msgspec.Struct, omit_defaults=True):
@@ -233,7 +235,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             run.over = at
             run.reason = UNAVAILABLE if is_unavailable else None
         if run.raised and at < (run.get_end_time(alarm) or at):
-            return None
+            return None  # `ends_after` is still running.
         return self._end_run(alarm, run.over, self.era, run.reason)
 
     def pass_time(self, rules: SeriesRules, until: datetime, received: datetime, era: Era) -> list[Occurrence]:
@@ -250,7 +252,9 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             skipped = max(ZERO, min(excess, back + forward, until - last))
             for run in self.runs.values():
                 run.skipped += skipped
-                run.skipped_over += skipped if run.over else ZERO
+                if run.over is not None:
+                    run.skipped_over += skipped
+
         ended = []
         for alarm in rules.timed:
             changes = alarm.hours.list_changes(last - era.back, until - era.back) if alarm.hours else ()
@@ -278,7 +282,9 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
 
     def _end_run(self, alarm: AlarmRule, until: datetime, era: Era, reason: str | None = None) -> Occurrence | None:
         run = self.runs.pop(alarm.name, None)
-        return self._to_occurrence(alarm, run, until, era, reason) if run is not None and run.raised else None
+        if run is None or not run.raised:
+            return None  # It never became an alarm.
+        return self._to_occurrence(alarm, run, until, era, reason)
 
     def project(self, rules: SeriesRules, present: Moment | None) -> tuple[list[Occurrence], datetime | None]:
         """Return the open alarms, and those that have ended since the last value, if no value came before `present`.
@@ -290,20 +296,25 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         """
         opened = [*self.list_open(rules, self.era)]
         if not (rules.timed and self.is_active and self.received):
-            return opened, None
+            return opened, None  # Time alone changes nothing.
+
         last = self.spans[-1][1]
         era = self.era
         until = max(last, self.projected_until or last)
         if present is not None and present.at >= self.received:
             until = max(until, last + (present.at - self.received))
             era = present.era
+
         projected = msgspec.structs.replace(self, runs={name: copy.copy(run) for name, run in self.runs.items()})
         ended = projected.pass_time(rules, until, self.received + (until - last), era)
         occurrences = [*ended, *projected.list_open(rules, era)]
         if ended or len(occurrences) != len(opened):
             self.projected_until = until
+
         due = min(projected.list_deadlines(rules, until, era), default=None)
-        return occurrences, due and self.received + (due - last)
+        if due is None:
+            return occurrences, None
+        return occurrences, self.received + (due - last)
 
     def list_deadlines(self, rules: SeriesRules, after: datetime, era: Era) -> Iterator[datetime]:
         """Yield the times at which a rule's state may change without a value."""
@@ -319,14 +330,19 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
                 yield end
 
     def list_open(self, rules: SeriesRules, era: Era) -> Iterator[Occurrence]:
-        for alarm in rules.alarms if self.runs else ():
+        if not self.runs:
+            return
+
+        for alarm in rules.alarms:
             if (run := self.runs.get(alarm.name)) is not None and (run.raised or run.assumed):
                 yield self._to_occurrence(alarm, run, None, era)
 
     def _to_occurrence(
         self, alarm: AlarmRule, run: ThresholdRun, until: datetime | None, era: Era, reason: str | None = None
     ) -> Occurrence:
-        since, until = run.since - era.back, until and until - era.back
+        since = run.since - era.back
+        if until is not None:
+            until -= era.back
         bound = None if alarm.equals else run.bound
         occurrence = Occurrence(
             alarm, self.device, self.reading, since, until, run.value, bound, offset=era.back, reason=reason
@@ -350,9 +366,13 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             self.runs.pop(alarm.name, None)
         if not replayed.is_active:
             return
+
         self.runs |= replayed.runs
-        self.held = self.held if replayed.held is None else replayed.held
-        self.held_state = self.held_state if replayed.held_state is None else replayed.held_state
+        if replayed.held is not None:
+            self.held = replayed.held
+        if replayed.held_state is not None:
+            self.held_state = replayed.held_state
+
         start, end = replayed.spans[-1]
         if not self.is_late(end):
             self.received = replayed.received

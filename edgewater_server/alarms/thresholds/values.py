@@ -118,7 +118,8 @@ class ValueReader:
         devices, names, _ = zip(*keys, strict=True)
         oldest = min(starts.values())
         columns = [[*range(len(keys))], devices, names, [*starts.values()]]
-        wanted = pa.table(columns, names=[column.name for column in _START_COLUMNS])
+        start_rows = pa.table(columns, names=[column.name for column in _START_COLUMNS])
+
         sql = f"""SELECT w.series, epoch_us({EVENT_TIME_SQL}) AS time, r.value, epoch_us(r.received_at), r.epoch, r.seq,
                 r.text
             FROM ({self.select(snapshot, stream, tables, {*names})}) r JOIN edgewater_wanted w USING (device, name)
@@ -126,19 +127,18 @@ class ValueReader:
             ORDER BY w.series, time, r.epoch, r.seq, r."row" """  # noqa: S608 - constants
         relations = [
             *(_select_files_since(snapshot, table, oldest) for table in tables),
-            Relation("edgewater_wanted", _START_COLUMNS, None, rows=wanted),
+            Relation("edgewater_wanted", _START_COLUMNS, None, rows=start_rows),
         ]
         rows = itertools.chain.from_iterable(
             zip(*(column.to_pylist() for column in batch.columns), strict=True)
             for batch in stream_query_batches(relations, sql, [oldest - _CLOCK_AHEAD_MAX])
         )
+
         era = self._timeline.era
         for index, values in itertools.groupby(rows, itemgetter(0)):
             if self._timeline.has_steps:
-                yield (
-                    keys[index],
-                    sorted(self._convert_times(keys[index][0], values), key=lambda item: (item[0], item[3].stepped)),
-                )
+                converted = self._convert_times(devices[index], values)
+                yield keys[index], sorted(converted, key=lambda item: (item[0], item[3].stepped))
             else:
                 yield keys[index], ((row[1], _get_value(row), row[3], era) for row in values)
 
@@ -179,11 +179,13 @@ class ValueReader:
             FROM (SELECT device, name, value, text, received_at, {EVENT_TIME_SQL} AS time
                 FROM ({self.select(snapshot, stream, tables, names)}) r WHERE {selected} AND r.received_at >= ?) r
             GROUP BY ALL"""  # noqa: S608 - quoted
-        return {
-            (row.pop("device"), row.pop("name"), stream): SeriesSummary(**row)
-            for batch in stream_query_batches(relations, sql, [since])
-            for row in iter_row_dicts(batch)
-        }
+
+        summaries = {}
+        for batch in stream_query_batches(relations, sql, [since]):
+            for row in iter_row_dicts(batch):
+                key = row.pop("device"), row.pop("name"), stream
+                summaries[key] = SeriesSummary(**row)
+        return summaries
 
     def _find_summary_start(self, snapshot: InternalSnapshot, table: str, period: timedelta) -> datetime:
         now = self._timeline.now
@@ -246,6 +248,7 @@ def _find_start_of_newest_rows(snapshot: InternalSnapshot, table: str) -> dateti
     newest = f"max.{get_arrival_column(snapshot, table)}"
     if newest not in files.column_names:
         return None
+
     files = files.select([newest, "num_records"]).drop_null().sort_by([(newest, "descending")])
     totals = itertools.accumulate(files["num_records"].to_pylist())
     index = next((index for index, total in enumerate(totals) if total > _SUMMARY_ROWS_MAX), None)

@@ -24,11 +24,12 @@ def list_thresholds(rules: Iterable[AlarmRule], registry: Mapping[str, RegistryE
 
 def _combine_rules(rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]) -> ReadingThresholds:
     keys = {key for rule in rules for key in list_setting_keys(rule.stream, rule.reading, rule.registered)}
-    by_device = {
-        device: sorted(float(entry.values[key]) for key in present)
-        for device, entry in (registry.items() if keys else ())
-        if (present := keys & entry.values.keys())
-    }
+    by_device = {}
+    if keys:
+        for device, entry in registry.items():
+            if present := keys & entry.values.keys():
+                by_device[device] = sorted(float(entry.values[key]) for key in present)
+
     limits = {limit for rule in rules for limit in (rule.above, rule.below, rule.ends_above, rule.ends_below)}
     limits.update(value for rule in rules for value in rule.equals if isinstance(value, float))
     limits.update(by_device.pop(ALL_DEVICES, ()))
