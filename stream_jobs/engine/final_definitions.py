@@ -67,6 +67,7 @@ def find_final_refusal(
             age_s = retentions.get(table, Retention()).age_s
             if age_s is None or scan.reach is None:
                 continue
+
             window_s = sum_shifts(scan.reach).window / 1e6
             deletes = f"retention deletes rows of {table} after {format_duration(age_s)}"
             if 4 * window_s > 3 * age_s:
@@ -76,6 +77,7 @@ def find_final_refusal(
                 )
             if window_s + final_s > age_s:
                 return f"{deletes}, which is before their window closes; shorten final=, or keep the rows longer"
+
     has_written = progress is not None and progress.horizon > BEFORE_ALL
     if progress is not None and has_written and progress.shape != final.shape and not final.plan.missing:
         return (
@@ -95,8 +97,10 @@ def final_options(
     horizon = BEFORE_ALL if previous_progress is None else previous_progress.horizon
     earlier = [] if previous_entry is None else previous_entry.options.get("final", [])
     periods = [period for period in earlier if period[0] < horizon]
-    if not periods or periods[-1][1] != final_s:
-        periods.append([horizon if periods else BEFORE_ALL, final_s])
+    if not periods:
+        periods.append([BEFORE_ALL, final_s])
+    elif periods[-1][1] != final_s:
+        periods.append([horizon, final_s])
     return {"final": periods}
 
 
@@ -110,11 +114,12 @@ def late_view(final: FinalPlan, options: Mapping[str, Any]) -> str:
     periods = options["final"]
     window = final.window
     counts = window.is_on_time(periods[-1][1])
-    if earlier := [
-        f"WHEN {window.of('ts')} < {time_literal(end)} THEN {window.is_on_time(final_s)}"
-        for (_, final_s), (end, _) in pairwise(periods)
-    ]:
+    earlier = []
+    for (_, final_s), (end, _) in pairwise(periods):
+        earlier.append(f"WHEN {window.of('ts')} < {time_literal(end)} THEN {window.is_on_time(final_s)}")
+    if earlier:
         counts = f"CASE {' '.join(earlier)} ELSE {counts} END"
+
     late = f"WHERE ({UNSET_CLOCK} IS NULL AND {counts}) IS NOT TRUE"
     if len(final.driving.source.tables) == 1:
         return f"FROM {quote_identifier(final.stream)} {late}"
@@ -144,6 +149,7 @@ def read_final_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableS
         final = plan_final_table(snapshot, entry)
     except RejectError as error:
         return TableStatus("none", _QUERIES_SEE, progress, is_behind=True, problem=str(error))
+
     refusal = find_final_refusal(final, final_s, stored, read_retentions(snapshot.progress, final.plan.tables))
     problem = f"paused: {refusal}" if refusal else progress.error
     missing = tuple(dict.fromkeys(source.tables[0] for source in final.plan.sources.values() if source.is_missing))

@@ -151,16 +151,19 @@ def _build_plan(
             # Where no time is selected, only the first stream can drive.
             if flow.times or not refusals:
                 # A table that does not exist yet is only assumed to have the column that the query names.
-                candidates.append(((flow.sets_window, bool(flow.times), not (flow.times and source.is_missing)), plan))
+                is_assumed = bool(flow.times) and source.is_missing
+                rank = flow.sets_window, bool(flow.times), not is_assumed
+                candidates.append((rank, plan))
+
     if candidates:
         return max(candidates, key=lambda candidate: candidate[0])[1]
     if refusals:
         raise max(refusals, key=lambda error: str(error) != _NEVER_ENDS)
-    names = " or ".join(by_name)
-    raise RejectError(
-        f"final= is for a query over a stream{f', and {names} is not one' if names else ''}; leave it out, or use "
-        "stored=True"
-    )
+
+    problem = "final= is for a query over a stream"
+    if names := " or ".join(by_name):
+        problem += f", and {names} is not one"
+    raise RejectError(f"{problem}; leave it out, or use stored=True")
 
 
 def _supplies_rows(node: Node, scan: Node) -> bool:
@@ -184,12 +187,13 @@ def _plan_candidate(table: str, query: Node, number: int, sources: Mapping[str, 
     for scan in scans:
         _rename_table(scan, name if scan is scans[number] else scan["source"])
     flow = _follow_query(probe, scans[number], is_outermost=True)
+
     # With the window as its only column, the planner finds the reach of every scan from that window.
     sources = {**sources, name: replace(sources[stream], name=name)}
     select = f'SELECT "{flow.window_column[-1]}" FROM ({format_query(probe)})'  # noqa: S608 - the user's query
-    plan = replace(
-        plan_query(table, select, {}, sources.__getitem__), sql=format_query(runnable), full_refresh_reason=""
-    )
+    probed = plan_query(table, select, {}, lambda source_name: sources[source_name])
+    plan = replace(probed, sql=format_query(runnable), full_refresh_reason="")
+
     driving = next(scan for scan in plan.scans if scan.source.name == name)
     if driving.reach is None or sum_shifts(driving.reach) != sum_shifts(flow.window.shifts):
         raise RejectError(f"final= cannot tell which column is the time of {stream}; give the columns distinct names")
@@ -228,6 +232,7 @@ def _follow_query(node: Node, scan: Node, *, is_outermost: bool = False) -> _Flo
         for name, expression in _expand_item(item, flow):
             if (traced := _trace(expression, flow)) is not None:
                 times.setdefault(name or f"#{index}", traced)
+
     buckets = [time for time in times.values() if time[1].get("function_name") == "time_bucket"]
     buckets.sort(key=lambda time: len(time[0].shifts) != 1)
     window = flow.window
@@ -238,11 +243,11 @@ def _follow_query(node: Node, scan: Node, *, is_outermost: bool = False) -> _Flo
         window, column = next(iter(buckets or times.values()))
     elif is_outermost and buckets and not flow.window.shifts:
         window, column = buckets[0]
+
     name = f"edgewater window {flow.depth}"
     node["select_list"].append(column | {"alias": name})
-    return _Flow(
-        "", {name: time[0] for name, time in times.items()}, window, (name,), flow.depth + 1, window is not flow.window
-    )
+    windows = {column_name: time_window for column_name, (time_window, _) in times.items()}
+    return _Flow("", windows, window, (name,), depth=flow.depth + 1, sets_window=window is not flow.window)
 
 
 def _check_select(node: Node) -> None:
@@ -290,12 +295,15 @@ def _expand_item(item: Node, flow: _Flow) -> list[tuple[str, Node]]:
     """Return the name and expression of the columns that an item of a SELECT list may make from the stream's time."""
     if item["class"] != "STAR":
         return [((item["alias"] or item.get("column_names", [""])[-1]).lower(), item)]
+
     is_plain = not (item["columns"] or item["rename_list"] or item["qualified_exclude_list"])
     if not is_plain or item["relation_name"].lower() not in ("", flow.alias):
         return []
     excluded = {name.lower() for name in item["exclude_list"]}
     columns = {name: _make_column([name]) for name in flow.times if name not in excluded}
-    return [*(columns | {entry["key"].lower(): entry["value"] for entry in item["replace_list"]}).items()]
+    for replacement in item["replace_list"]:
+        columns[replacement["key"].lower()] = replacement["value"]
+    return list(columns.items())
 
 
 def _trace(expression: Node, flow: _Flow) -> tuple[Window, Node] | None:
@@ -307,9 +315,11 @@ def _trace(expression: Node, flow: _Flow) -> tuple[Window, Node] | None:
         if not shift.window and shift.low != shift.high:
             return None  # Local times, and times plus months, can go backwards.
         shifts.append(shift)
+
     *table, name = (part.lower() for part in column.get("column_names", [""]))
     if name not in flow.times or table not in ([], [flow.alias]):
         return None
+
     column["column_names"] = [_TIME.strip('"')]
     template = format_query(parse_template("SELECT 1") | {"select_list": [qualified]}).removeprefix("SELECT ")
     column.update(_make_column([flow.alias, name]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property
+from typing import Any
 
 import pyarrow as pa
 
@@ -78,6 +79,7 @@ class FinalSlicer:
         """
         if not self.final.joined:
             return []
+
         driving = self.final.driving
         needed = Span(start, end).widen(*_get_bounds(driving))
         rows = f"{self._select_counted(start, end)} AND {span_condition(needed, 'ts', None)}"
@@ -85,6 +87,7 @@ class FinalSlicer:
             f"SELECT DISTINCT {self.final.window.of('ts')} AS start FROM {quote_identifier(table)} WHERE {rows}"  # noqa: S608
             for table in driving.source.tables
         )
+
         arrivals = " UNION ALL ".join(
             self._select_arrivals(scan, table, start, end) for scan in self.final.joined for table in scan.source.tables
         )
@@ -127,12 +130,14 @@ class FinalSlicer:
         tables = [table for source in sources for table in source.tables]
         if all(keep_from[table] == self._progress.keep_from.get(table, BEFORE_ALL) for table in tables):
             return None
+
         slicer = self._slice(horizon, horizon + 1)
-        return {
-            source.name: slicer.run(slicer.select_carry(source, starts[source.name]))
-            for source in sources
-            if starts[source.name] > BEFORE_ALL
-        }
+        carry = {}
+        for source in sources:
+            start = starts[source.name]
+            if start > BEFORE_ALL:
+                carry[source.name] = slicer.run(slicer.select_carry(source, start))
+        return carry
 
     @cached_property
     def _columns(self) -> tuple[Column, ...]:
@@ -145,16 +150,18 @@ class FinalSlicer:
         arrived = f"(received_at IS NULL OR {self._first_seen} < {time_literal(end)})"
         conditions = {scan.source.name: arrived for scan in self.final.joined}
         conditions[self.final.driving.source.name] = self._select_counted(start, end)
-        scans = tuple(
-            replace(scan, source=self._filter(scan.source, conditions[scan.source.name]))
-            if scan.source.name in conditions
-            else scan
-            for scan in self.final.plan.scans
-        )
-        plan = replace(self.final.plan, scans=scans)
-        return Slicer(
-            self._snapshot, self._table, plan, self._progress, self._limits, {} if self.is_overtaken else None
-        )
+
+        scans = []
+        for scan in self.final.plan.scans:
+            condition = conditions.get(scan.source.name)
+            if condition is None:
+                scans.append(scan)
+            else:
+                scans.append(replace(scan, source=self._filter(scan.source, condition)))
+
+        plan = replace(self.final.plan, scans=tuple(scans))
+        carry: dict[str, Any] | None = {} if self.is_overtaken else None
+        return Slicer(self._snapshot, self._table, plan, self._progress, self._limits, carry)
 
     def _filter(self, source: Source, condition: str) -> Source:
         if len(source.tables) == 1:
@@ -170,7 +177,9 @@ class FinalSlicer:
         """Return SQL that is true for the rows of the driving stream that count for a range."""
         window = self.final.window
         condition = f"{_HAS_TIME} AND {window.is_on_time(self._final_s)} AND {window.of('ts')} < {time_literal(end)}"
-        return condition + (f" AND {window.of('ts')} >= {time_literal(start)}" if start > BEFORE_ALL else "")
+        if start > BEFORE_ALL:
+            condition += f" AND {window.of('ts')} >= {time_literal(start)}"
+        return condition
 
     def _select_arrivals(self, scan: Scan, table: str, start: int, end: int) -> str:
         """Return a SELECT of the windows at which rows of a joined stream appear, and the first that they affect."""

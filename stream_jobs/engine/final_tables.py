@@ -67,7 +67,8 @@ class FinalTable:
         clock = self._context.clock
         started_s = clock.monotonic_s()
         if started_s < self._due_s:
-            return False
+            return False  # It pauses after a failure.
+
         stored = snapshot.progress.read_progress(self._entry.name) or Progress()
         try:
             return self._advance(snapshot, stored)
@@ -82,15 +83,16 @@ class FinalTable:
         if refusal := find_final_refusal(final, self._final_s, stored, retentions):
             raise RejectError(f"paused: {refusal}")
         if final.plan.missing:
-            return self._report(snapshot, stored, "")
+            return self._report(snapshot, stored, "")  # Waiting for an input is no error.
         if stored.horizon == BEFORE_ALL and self._entry.name in snapshot.tables and snapshot.rows(self._entry.name):
             raise RejectError("paused: it has rows that this query did not write; give the table another name")
+
         try:
             watermark = self._watermark(snapshot)
         except RetryError as error:
             raise RejectError(f"waiting for the log: {error}") from None
         if watermark is None:
-            return False
+            return False  # The lake is behind the log.
 
         watermark_us = datetime_to_us(watermark)
         now_us = max(watermark_us, self._context.clock.time_us())
@@ -103,7 +105,8 @@ class FinalTable:
         progress = _skip_written_windows(self._resume(snapshot, stored, final, retentions))
         end = min([end, *(span.start for span in progress.written_ahead)])
         if end <= progress.horizon:
-            return self._report(snapshot, stored, "")
+            return self._report(snapshot, stored, "")  # No further window has closed.
+
         # Stored tables are read as queries see them, because their last refresh depends on when the engine ran.
         reads_derived = any(source.is_derived for source in final.plan.sources.values())
         inputs = self._context.lake.snapshot() if reads_derived else snapshot
@@ -112,6 +115,7 @@ class FinalTable:
             present_us = max(watermark_us, self._context.read_trusted_time())
             doubtful = Span(progress.horizon, slicer.find_last_dependent(present_us))
             progress = replace(progress, incomplete=merge_spans((*progress.incomplete, doubtful), _REPORTED_SPANS_MAX))
+
         rows, horizon = self._compute(slicer, progress.horizon, end)
         progress = replace(
             progress,
@@ -123,6 +127,7 @@ class FinalTable:
             invalid=(Span(horizon, end),) if horizon < end else (),
             error="",
         )
+
         if rows.num_rows or self._needs_idle_commit(stored, progress, retentions):
             self._commit(snapshot, slicer, rows, progress, retentions)
             return True
@@ -174,6 +179,7 @@ class FinalTable:
         lost = find_horizon(final.plan, {table: retention.cutoff for table, retention in retentions.items()})
         if stored.horizon == BEFORE_ALL:
             return replace(stored, horizon=lost)  # A new table starts with the first window that is complete.
+
         transaction, empty_until = self._empty_until
         is_current = transaction == snapshot.progress.get_transaction(self._entry.name + REFRESH)
         horizon = max(stored.horizon, empty_until) if is_current else stored.horizon
@@ -189,6 +195,7 @@ class FinalTable:
             if start < stop:
                 parts.append(slicer.compute(start, stop))
                 start = stop
+
         try:
             return self._context.lake.check(self._entry.name, pa.concat_tables(parts)), start
         except RejectError as error:
@@ -216,6 +223,7 @@ class FinalTable:
         links = [store.update_progress(table, replace(progress, keep_from=keep_from, refreshed_us=now_us))]
         if (carry := slicer.find_carry(progress.horizon, keep_from)) is not None:
             links.append(store.update_carry(table, carry))
+
         has_columns = {*rows.column_names} <= {column.name for column in snapshot.stored_columns(table)}
         change = Replacement(rows if rows.num_rows or not has_columns else None)
         commit_replacements(self._context.lake, {table: change}, links)
@@ -223,9 +231,11 @@ class FinalTable:
     def _report(self, snapshot: InternalSnapshot, stored: Progress, error: str) -> bool:
         """Commit a changed error, and return True if there was one."""
         progress = replace(stored, error=error[:ERROR_CHARACTERS_MAX])
-        if progress != stored:
-            commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(self._entry.name, progress)])
-        return progress != stored
+        if progress == stored:
+            return False
+
+        commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(self._entry.name, progress)])
+        return True
 
 
 def _skip_written_windows(progress: Progress) -> Progress:
@@ -241,8 +251,11 @@ def _find_keep_from(final: FinalPlan, horizon: int, retentions: Mapping[str, Ret
     """Return the time from which retention must keep each table. One that is read without a bound is not held back."""
     keep_from: dict[str, int] = {}
     for scan in final.plan.scans:
-        for table in scan.source.tables if scan.reach is not None else ():
-            start = horizon + sum_shifts(scan.reach or ()).low
+        if scan.reach is None:
+            continue
+
+        for table in scan.source.tables:
+            start = horizon + sum_shifts(scan.reach).low
             if scan.neighbors:
                 # Rows that arrive below this time are not seen, so it is only just ahead of retention.
                 age_s = retentions.get(table, Retention()).age_s

@@ -70,7 +70,8 @@ class FrozenEdits:
             if old.kind not in ("stored", "keyed") or not causes & self.entries.keys():
                 continue
             if (progress := self._read_progress(old)) is None:
-                continue
+                continue  # It has never been refreshed.
+
             if old.kind == "keyed":
                 self._check_step_key(old, progress)
             if reason := self._check_query(old, progress, checker):
@@ -84,6 +85,7 @@ class FrozenEdits:
             if refusal != self._snapshot.progress.read_state(name + REFUSED):
                 change.states[name + REFUSED, 0] = refusal
         change.warnings += [f"{reason}. The previous definition stays" for reason in sorted({*self.refusals.values()})]
+
         applied = self._edited - self.refusals.keys()
         for name, horizon in self._applied_from.items():
             if not applied & _list_dependencies(self._old, name):
@@ -115,6 +117,7 @@ class FrozenEdits:
             return ""  # Registration or the engine reports a definition that has no plan.
         if old.kind == "stored" and progress.shape == old_plan.shape and not progress.windows:
             self._complete_progress(old.name, old_plan)
+
         lost = find_lost_horizon(old_plan, read_retentions(snapshot.progress, old_plan.tables))
         horizon = max(progress.horizon, lost)
         is_stored = old.kind == new.kind == "stored"
@@ -122,9 +125,10 @@ class FrozenEdits:
         changes_windows = not is_same and has_other_windows(new_plan, progress)
         if is_stored and changes_windows and progress.horizon > BEFORE_ALL:
             return OTHER_WINDOWS
+
         time = old_plan.time if old.kind == "stored" else ROW_TS_COLUMN
         if not has_results(snapshot, old.name, clip_region(EVERYTHING, end=horizon), time):
-            return ""
+            return ""  # Nothing is frozen, so all results are computed again.
         if old.kind == "stored" and new.kind in ("view", "final"):
             return (
                 f"it has frozen results that cannot be recomputed, so it cannot become {KIND_NAMES[new.kind]}; give "
@@ -142,6 +146,7 @@ class FrozenEdits:
                     f"(changed: {', '.join(keys)}); give the table another name, or keep the keys and select further "
                     "columns with an aggregate such as max()"
                 )
+
         if new_plan.sql != old_plan.sql:
             self._applied_from[old.name] = horizon
         return ""
@@ -160,12 +165,14 @@ class FrozenEdits:
             kinds = {self._old[name].kind, self._new.get(name, self._old[name]).kind}
             if name in self.refusals or not kinds <= {*_QUERY_KINDS}:
                 continue
+
             self.entries[name] = self._previous[name]
             self.refusals[name] = reason
             if "final" in kinds and (late := name + LATE_SUFFIX) in self._previous:
                 self.entries[late] = self._previous[late]
             elif "final" in kinds:
                 self.entries.pop(name + LATE_SUFFIX, None)
+
             pending += self._edited & _list_dependencies(self._old, name)
             pending += [other for other in self._edited if name in _list_dependencies(self._new, other)]
 
@@ -173,11 +180,13 @@ class FrozenEdits:
         key = old.options["key"]
         if self._new[old.name].options.get("key", key) == key:
             return
+
         retentions = read_retentions(self._snapshot.progress, progress.keep_from)
         horizon = max([progress.horizon, *(retention.cutoff for retention in retentions.values())])
         has_frozen_results = has_results(self._snapshot, old.name, clip_region(EVERYTHING, end=horizon), ROW_TS_COLUMN)
         if not (has_frozen_results or StateTable(old.job, old.progress_name).has_state_before(self._snapshot, horizon)):
-            return
+            return  # Nothing is frozen, so the step can start afresh with the new key.
+
         for name, entry in self.entries.items():
             if entry.kind == "keyed" and entry.progress_name == old.progress_name:
                 self.entries[name] = replace(entry, options=entry.options | {"key": key})
@@ -189,11 +198,9 @@ class FrozenEdits:
 
 
 def _is_edited(old: CatalogEntry, new: CatalogEntry | None) -> bool:
-    return new is None or (old.kind, old.select, old.options.get("key")) != (
-        new.kind,
-        new.select,
-        new.options.get("key"),
-    )
+    if new is None:
+        return True
+    return old.kind != new.kind or old.select != new.select or old.options.get("key") != new.options.get("key")
 
 
 def _list_dependencies(catalog: Mapping[str, CatalogEntry], name: str) -> set[str]:
@@ -203,7 +210,8 @@ def _list_dependencies(catalog: Mapping[str, CatalogEntry], name: str) -> set[st
     while pending:
         if (current := pending.pop()) not in names:
             names.add(current)
-            pending += catalog[current].reads if current in catalog else ()
+            if current in catalog:
+                pending += catalog[current].reads
     return names
 
 
@@ -213,4 +221,6 @@ def _list_columns(checker: QueryChecker, table: str, plan: Plan) -> tuple[str, .
     if checked is not None and checked.schema is not None:
         return tuple(checked.schema.names)
     input_columns = tuple(name for source in plan.sources.values() for name in source.columns)
-    return () if plan.columns == input_columns or "" in plan.columns else plan.columns
+    if plan.columns == input_columns or "" in plan.columns:
+        return ()
+    return plan.columns

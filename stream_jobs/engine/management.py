@@ -85,12 +85,11 @@ def plan_job_deletion(snapshot: InternalSnapshot, name: str) -> JobDeletion:
     own = [entry for entry in catalog if entry.job == job_id]
     shared = {entry.name for entry in own} & {entry.name for entry in others if entry.kind != "paused"}
     entries = tuple(entry for entry in own if entry.name not in shared)
-    readers = [
-        f"table {reader.name} of job {reader.job_name} reads {entry.name}"
-        for reader in others
-        for entry in entries
-        if reader.reads_table(entry.name)
-    ]
+
+    readers = []
+    for reader in others:
+        inputs = [entry.name for entry in entries if reader.reads_table(entry.name)]
+        readers += [f"table {reader.name} of job {reader.job_name} reads {table}" for table in inputs]
     if readers:
         raise RejectError(f"job {name} cannot be deleted: {', '.join(readers)}; change or delete those jobs first")
     dead_letters = count_dead_letters(snapshot, "job = ?", [job_id])
@@ -108,16 +107,20 @@ def delete_job(lake: Commits, name: str, *, data: bool = False) -> None:
         store = change.snapshot.progress
         deletion = plan_job_deletion(change.snapshot, name)
         change.entries = [entry for entry in change.entries if entry.job != deletion.job_id]
-        for entry in (entry for entry in deletion.entries if entry.kind not in ("view", "paused")):
+        for entry in deletion.entries:
+            if entry.kind in ("view", "paused"):
+                continue  # It owns no table.
             release_table(change, entry)
             if data:
                 drop_rows(change, entry.name)
             elif entry.kind == "keyed" or store.read_state(entry.name + CARRY):
                 forget_table(change, entry.name)  # Without its state, the table cannot be taken up again.
+
         # A position without a topic tells the trimming of the log to ignore the job and its consumer group.
         for position in (deletion.job_id, deletion.job_id + COVERAGE):
             change.states |= {(position, partition): b"" for partition in store.list_slots(position)}
         remove_state(change, deletion.job_id)
+
         if data and deletion.dead_letters:
             columns = change.snapshot.columns(DEAD_LETTERS)
             letters = parse_predicate(DEAD_LETTERS, "job = ?", [deletion.job_id], columns)

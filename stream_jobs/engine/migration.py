@@ -85,7 +85,8 @@ def remove_state(change: CatalogChange, job_id: str) -> None:
 def _list_entries_read_at_start(old: _OldState) -> Iterator[tuple[str, str]]:
     for (step, kind), entries in old.items():
         if kind in ("due", "until"):
-            yield from ((step, entry) for entry in entries)
+            for entry in entries:
+                yield step, entry
         elif kind in ("key", "seq") and not step.startswith(_STORED_PREFIX):
             yield step, "seq [null,0]"
 
@@ -113,6 +114,7 @@ def adopt_tables(
     snapshot = change.snapshot
     old = _read_state(snapshot, job_id)
     remove_state(change, job_id)
+
     adopted = []
     progress: Progress | None
     for entry in entries:
@@ -121,21 +123,27 @@ def adopt_tables(
         if entry.kind == "final" and until is not None:
             final = plan_final_table(snapshot, entry)
             progress = adopt_final(final, entry.name, entry.query, msgspec.msgpack.decode(until))
-        elif (
-            stored is not None and (written := msgspec.msgpack.decode(stored, type=prepare_type(_OldStoredQuery))).text
-        ):
+        elif stored is not None:
+            written = msgspec.msgpack.decode(stored, type=prepare_type(_OldStoredQuery))
+            if not written.text:
+                continue  # No query has written the table.
             entry = msgspec.structs.replace(entry, kind="stored", query=written.text, options={})  # noqa: PLW2901
             progress = _adopt_stored(snapshot, entry, written, retention_s, now_us)
         else:
             continue
         change.add_links([snapshot.progress.update_progress(entry.name, progress)])
         adopted.append(entry)
+
     keyed = {entry.name: entry for entry in entries if entry.kind == "keyed"}
     steps = {step.name: step for step in job.stateful_steps if (step.name, "seq") in old and step.tables[0] in keyed}
-    rows, links = adopt_steps(snapshot, job_id, job, {key: old[key] for key in old if key[0] in steps}, retention_s)
+    step_states = {(step, kind): state for (step, kind), state in old.items() if step in steps}
+    rows, links = adopt_steps(snapshot, job_id, job, step_states, retention_s)
     change.add_links(links)
-    change.edits[JOB_MEMORY].appended += [] if rows is None else [rows]
-    return adopted + [keyed[table] for step in steps.values() for table in step.tables]
+    if rows is not None:
+        change.edits[JOB_MEMORY].appended.append(rows)
+    for step in steps.values():
+        adopted += [keyed[table] for table in step.tables]
+    return adopted
 
 
 def _adopt_stored(
@@ -148,18 +156,23 @@ def _adopt_stored(
     """Return a progress by which the engine recomputes the table, except for results that have lost their input."""
     if entry.name not in snapshot.tables:
         return None
+
     plan = plan_in_snapshot(snapshot, entry.name, entry.query)
     columns = tuple(column.name for column in snapshot.stored_columns(entry.name))
     if plan.missing or plan.time not in columns:
         return Progress(columns=columns)
+
     retentions = read_retentions(snapshot.progress, plan.tables, retention_s)
-    cutoffs = {
-        table: item.cutoff if item.age_s is None else max(item.cutoff, now_us - item.age_s * 1_000_000)
-        for table, item in retentions.items()
-    }
+    cutoffs = {}
+    for table, retention in retentions.items():
+        cutoffs[table] = retention.cutoff
+        if retention.age_s is not None:
+            cutoffs[table] = max(retention.cutoff, now_us - retention.age_s * 1_000_000)
+
     first_open = now_us - max(sum_shifts(scan.reach or ()).high for scan in plan.scans)
     horizon = max(min(find_horizon(plan, cutoffs), first_open), _find_orphans_end(snapshot, entry, plan, first_open))
     due = merge_spans(Span(datetime_to_us(first), datetime_to_us(last) + 1) for first, last in written.due)
+
     return Progress(
         shape=plan.shape,
         columns=columns,
@@ -179,9 +192,8 @@ def _find_orphans_end(snapshot: InternalSnapshot, entry: CatalogEntry, plan: Pla
 
     def find_time(function: str, column: str | None, rows: str) -> int | None:
         sql = f"SELECT epoch_us({function}({quote_identifier(column or '')})::TIMESTAMPTZ) FROM ({rows})"  # noqa: S608
-        time_us: int | None = (
-            snapshot.query_with([], sql, [entry.name, *plan.reads], QueryLimits()).arrow()[0][0].as_py()
-        )
+        result = snapshot.query_with([], sql, [entry.name, *plan.reads], QueryLimits()).arrow()
+        time_us: int | None = result[0][0].as_py()
         return time_us
 
     end = first_open
@@ -194,6 +206,7 @@ def _find_orphans_end(snapshot: InternalSnapshot, entry: CatalogEntry, plan: Pla
         except RejectError:
             first = None  # The engine reports that the query fails.
         end = min(end, candidates[0].start if first is None else first)
+
     before = f"FROM {quote_identifier(entry.name)} WHERE {span_condition(Span(BEFORE_ALL, end), plan.time, None)}"
     last = find_time("max", plan.time, before)
     return BEFORE_ALL if last is None else last + 1

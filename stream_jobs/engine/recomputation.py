@@ -72,11 +72,15 @@ def recompute_tables(
         if any(entry.kind == "final" for entry in lake.snapshot().catalog):
             closing = SqlEngine(lake, clock, lambda _: now + _ALL_WINDOWS_CLOSED, self_check=False)
             _run_until_idle(clock, [closing.step, *steps])
-        for failing in (step for engine in engines for step in engine.fields()["failing"]):
-            if not failing["batches"]:  # Otherwise there are dead letters.
-                raise RejectError(failing["last_error"])
+
+        for engine in engines:
+            for failing in engine.fields()["failing"]:
+                if not failing["batches"]:  # Otherwise there are dead letters.
+                    raise RejectError(failing["last_error"])
+
         snapshot = lake.snapshot()
-        result.failures = [failure for job in jobs for failure in _read_failures(snapshot, job)]
+        for job in jobs:
+            result.failures += _read_failures(snapshot, job)
         for table in describe_tables(snapshot):
             if table.status.problem:
                 raise RejectError(f"table {table.entry.name}: {table.status.problem}")

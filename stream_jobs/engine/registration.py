@@ -86,13 +86,16 @@ def register_job(
     snapshot = lake.snapshot()
     if has_old_state(snapshot, find_job_id(list_entries(snapshot), job.name) or job.name):
         commit_pending_rows(lake)  # Migration must see all rows that the earlier release has read.
+
     plan = partial(
         plan_registration, job=job, retention_s=retention_s or {}, clock=clock, keeps_previous=keeps_previous
     )
     change = change_catalog(lake, plan)
     override_keys(job, {entry.name: entry.options["key"] for entry in change.entries if entry.kind == "keyed"})
-    for warning in change.warnings if warns else ():
-        _log.warning("%s", warning)
+    if warns:
+        for warning in change.warnings:
+            _log.warning("%s", warning)
+
     if any(entry.job_name == job.name and entry.kind == "view" and WIDE in entry.reads for entry in change.entries):
         try:
             record_view_pins(lake, lake.snapshot())
@@ -133,33 +136,39 @@ class _Registration:
                     f"it was renamed to {entry.job_name}; write Job({entry.job_name!r}) in its file, or give a new job "
                     "another name"
                 )
+
         definitions = [*self._list_definitions()]
         if definitions and has_old_state(self._snapshot, self._id):
             self._migrate(definitions, now_us)
         entries = self._merge_definitions(map(self._continue_entry, definitions))
         entries = [inherit_pins(self._snapshot, entry, self._previous.get(entry.name)) for entry in entries]
         entries = [*map(self._assign_zone, entries)]
+
         unchanged = {entry.name for entry in entries if entry == self._previous.get(entry.name)}
         checker = QueryChecker(self._job, self._snapshot, entries)
         if any(entry.kind == "final" or entry.name not in unchanged for entry in entries):
             checker.check_all(unchanged)
         entries = self._merge_definitions([*entries, *self._list_late_views(entries, checker.checked)])
+
         edits = FrozenEdits(self._change, self._list_released(entries) | self._previous, entries, self._others)
         edits.check(checker)
         if edits.refusals and not keeps_previous:
             raise RejectError(min(edits.refusals.values()))
         entries = [*edits.entries.values()]
+
         changed = [entry for entry in entries if entry != self._previous.get(entry.name)]
         for entry in changed:
             self._check_claim(entry)
         _check_dependencies([*self._others, *entries], changed)
         self._check_readers(changed)
         check_view_zones([*self._others, *entries], changed, checker)
+
         for entry in changed:
             self._take_table(entry)
             if entry.name not in edits.refusals:
                 self._check_retention(entry, checker.checked.get(entry.name, CheckedQuery()))
         self._check_steps({entry.name for entry in changed}, [*self._others, *entries], checker)
+
         for name in self._previous.keys() - {entry.name for entry in entries}:
             if self._previous[name].kind not in ("view", "paused"):
                 release_table(self._change, self._previous[name])
@@ -169,23 +178,25 @@ class _Registration:
 
     def _list_released(self, entries: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
         """Return the last definitions of the tables that the job defines again after it had removed them."""
-        return {
-            entry.name: replace(release.entry, job=entry.job, job_name=entry.job_name)
-            for entry in entries
-            if (release := self._find_release(entry)) is not None
-        }
+        released = {}
+        for entry in entries:
+            if (release := self._find_release(entry)) is not None:
+                released[entry.name] = replace(release.entry, job=entry.job, job_name=entry.job_name)
+        return released
 
     def _list_definitions(self) -> Iterator[CatalogEntry]:
         define = partial(CatalogEntry, job=self._id, job_name=self._job.name)
         for step in self._job.steps:
             for table in step.tables:
                 yield define(name=table, kind="batch", reads=(step.stream.lower(),))
+
         for keyed in self._job.stateful_steps:
             options: dict[str, object] = {"step": keyed.tables[0], "key": [*keyed.key]}
             if keyed.is_batch:
                 options["batch"] = True  # The retention of an earlier release would not wait for a new kind.
             for table in keyed.tables:
                 yield define(name=table, kind="keyed", reads=(keyed.stream.lower(),), options=options)
+
         for name, query in self._job.queries.items():
             reads = tuple(find_referenced_tables(name, query.text))
             if query.final_s is None:
@@ -202,14 +213,18 @@ class _Registration:
             rival = next((other for other in writers if other.name == entry.name and other is not entry), None)
             if rival is None:
                 continue
+
             reason = (
                 f"{KIND_NAMES[rival.kind]} of job {rival.job_name} is also named {entry.name}, and a table can have "
                 "only one writer; give the tables new names"
             )
             # A step cannot run for only some of its tables.
-            step = entry.options.get("step")
-            for table in [other for other in own if step and other.options.get("step") == step] or [entry]:
+            paused = [entry]
+            if step := entry.options.get("step"):
+                paused = [other for other in own if other.options.get("step") == step]
+            for table in paused:
                 self._previous[table.name] = replace(table, kind="paused", options={"reason": reason})
+
         active = [entry for entry in definitions if self._continue_entry(entry).kind != "paused"]
         adopted = adopt_tables(self._change, self._id, self._job, active, self._retention_s, now_us)
         self._previous |= {entry.name: entry for entry in adopted}
@@ -220,12 +235,14 @@ class _Registration:
         if previous is not None and previous.kind == "paused":
             return previous
         if entry.kind != "final":
-            return entry
+            return entry  # Only a final table inherits something: its earlier grace periods.
+
         progress = self._change.read_progress(entry.name)
         if previous is None and (release := self._find_release(entry)) is not None:
             previous = release.entry
             state = release.progress.get(0)
             progress = msgspec.json.decode(state, type=prepare_type(Progress)) if state else None
+
         if previous is None or previous.kind != "final":
             return entry
         if get_final_s(previous) == get_final_s(entry):
@@ -261,7 +278,10 @@ class _Registration:
     def _list_late_views(
         self, entries: Iterable[CatalogEntry], checked: Mapping[str, CheckedQuery]
     ) -> Iterator[CatalogEntry]:
-        for entry in (entry for entry in entries if entry.kind == "final"):
+        for entry in entries:
+            if entry.kind != "final":
+                continue
+
             name = entry.name + LATE_SUFFIX
             if (final := checked[entry.name].final) is not None:
                 query = late_view(final, entry.options)
@@ -302,8 +322,13 @@ class _Registration:
         """Refuse views that would make a stored table of another job nondeterministic."""
         before = list_views(self._snapshot)
         views = before | {entry.name: entry.query for entry in entries if entry.kind == "view"}
-        for reader in self._others if views != before else ():
-            fault = _find_fault(reader, views) if reader.kind in ("stored", "final", "keyed") else ""
+        if views == before:
+            return
+
+        for reader in self._others:
+            if reader.kind not in ("stored", "final", "keyed"):
+                continue
+            fault = _find_fault(reader, views)
             if fault and not _find_fault(reader, before):
                 raise RejectError(f"table {reader.name} of job {reader.job_name} stores one of its views: {fault}")
 
@@ -322,6 +347,7 @@ class _Registration:
         if previous is None and (release := self._find_release(entry)) is not None:
             previous = release.entry
             resume_table(change, release)
+
         if previous is not None and previous.kind == entry.kind:
             fence_table(change, entry)
             if previous.options.get("step") != entry.options.get("step"):
@@ -335,6 +361,7 @@ class _Registration:
                 f"the lake has a table {name} with rows of its own; give the job's table another name, or discard "
                 f"those rows with `edgewater lake drop {name}`"
             )
+
         is_dropped = (name + DROPPED, 0) in change.states or snapshot.progress.read_state(name + DROPPED)
         if is_dropped and entry.kind not in ("view", "batch"):
             change.states[name + DROPPED, 0] = b""  # Its readers must not wait for a result that may never come.
@@ -342,6 +369,7 @@ class _Registration:
     def _check_retention(self, entry: CatalogEntry, checked: CheckedQuery) -> None:
         if checked.plan is None or checked.plan.missing:
             return
+
         retentions = read_retentions(self._snapshot.progress, checked.plan.tables, self._retention_s)
         progress = self._change.read_progress(entry.name)
         if checked.final is None:
@@ -354,9 +382,8 @@ class _Registration:
     def _check_steps(self, changed: set[str], catalog: list[CatalogEntry], checker: QueryChecker) -> None:
         for step in describe_job(self._job).steps:
             if changed.intersection(step.tables):
-                plan = checker.plan(
-                    step.id, f"FROM {quote_identifier(step.input)}", find_view_zone(catalog, step.input)
-                )
+                timezone = find_view_zone(catalog, step.input)
+                plan = checker.plan(step.id, f"FROM {quote_identifier(step.input)}", timezone)
                 check_step_input(step, plan, read_retentions(self._snapshot.progress, plan.tables, self._retention_s))
 
     def _forget_step(self, step: str, entry: CatalogEntry) -> None:
@@ -380,6 +407,7 @@ class _Registration:
                 f"become {KIND_NAMES[entry.kind]}; give the new table another name. The old one keeps its rows until "
                 f"you run `edgewater lake drop {name}`, which frees its name"
             )
+
         fence_table(self._change, previous)
         drop_rows(self._change, name)
 
@@ -394,14 +422,16 @@ def _find_fault(entry: CatalogEntry, views: Mapping[str, str]) -> str:
 
 def _check_dependencies(catalog: list[CatalogEntry], changed: list[CatalogEntry]) -> None:
     """Refuse a changed entry that closes a cycle, or that makes a batch step read the table of a job."""
-    for step in (entry for entry in catalog if entry.kind == "batch"):
-        for table in (entry for entry in catalog if entry.name in step.reads):
-            if step in changed or table in changed:
+    batch_steps = [entry for entry in catalog if entry.kind == "batch"]
+    for step in batch_steps:
+        for table in catalog:
+            if table.name in step.reads and (step in changed or table in changed):
                 raise RejectError(
                     f"a step of job {step.job_name} reads the stream {table.name}, but {table.name} is "
                     f"{KIND_NAMES[table.kind]} of job {table.job_name}, and a step without key= gets only what devices "
                     "send; add stored=True to the step, or read the table with job.sql()"
                 )
+
     reads = {entry.name: entry.reads for entry in catalog if entry.kind != "batch"}
     for entry in changed:
         if cycle := _find_path(reads, (entry.name,), set()):

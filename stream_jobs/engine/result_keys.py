@@ -47,6 +47,7 @@ def _list_keys(query: Node, timed: Collection[str]) -> Iterator[tuple[str, Node]
         items = [item for item in query["select_list"] if not _is_computed(own[_get_name(item)])]
     else:
         items = [item for modifier in query["modifiers"] for item in modifier.get("distinct_on_targets") or ()]
+
     columns = _resolve_columns(query)
     for item in items:
         name = _get_name(item)
@@ -119,4 +120,6 @@ def _follows_from(node: object, keys: list[Node]) -> bool:
         return True
     if isinstance(node, dict):
         return "column" not in node and _follows_from([*node.values()], keys)
-    return not isinstance(node, list) or all(_follows_from(child, keys) for child in node)
+    if isinstance(node, list):
+        return all(_follows_from(child, keys) for child in node)
+    return True

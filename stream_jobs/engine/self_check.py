@@ -49,7 +49,15 @@ _ROWS_MAX = 50_000
 _RADIUS_US = 300_000_000
 _SHUFFLES = 16
 _TOLERANCE = 1e-6
-_ORDER_SENSITIVE = {"first", "last", "any_value", "arbitrary", "list", "array_agg", "string_agg", "group_concat"} | {
+_ORDER_SENSITIVE = {
+    "first",
+    "last",
+    "any_value",
+    "arbitrary",
+    "list",
+    "array_agg",
+    "string_agg",
+    "group_concat",
     "listagg",
     "approx_quantile",
     "approx_top_k",
@@ -72,16 +80,20 @@ class SelfCheck:
         started_s = clock.monotonic_s()
         if started_s < self._due_s or not entries:
             return False
+
         rounds, index = divmod(self._turns, len(entries))
         self._turns += 1
         entry = entries[index]
+        # Every other round checks the newest results.
+        position = 1.0 if rounds % 2 == 0 else self._random.random()
         try:
-            finding = self._check(snapshot, entry, 1.0 if rounds % 2 == 0 else self._random.random())
+            finding = self._check(snapshot, entry, position)
         except RejectError as error:
             _log.info("the self-check of table %s was skipped: %s", entry.name, error)
             finding = None
         finally:
             self._due_s = started_s + max(INTERVAL_S, _PACE * (clock.monotonic_s() - started_s))
+
         if finding is not None:
             commit_replacements(self._context.lake, {}, [snapshot.progress.update_progress(entry.name, finding)])
         return finding is not None
@@ -91,12 +103,14 @@ class SelfCheck:
         progress = snapshot.progress.read_progress(entry.name)
         is_ahead = snapshot.progress.get_transaction(entry.name + REFRESH) > snapshot.transaction
         if progress is None or progress.error or not progress.columns or is_ahead or entry not in snapshot.catalog:
-            return None
+            return None  # The snapshot has no finished refresh of this definition.
+
         plan = plan_stored_table(snapshot, entry, progress)
         if plan.full_refresh_reason or progress.definition != plan.fingerprint:
-            return None
+            return None  # The stored rows do not come from an incremental plan of this query.
         if progress.order_dependent == plan.fingerprint or entry.name not in snapshot.tables:
-            return None
+            return None  # A difference would prove nothing, or there are no rows to compare.
+
         comparison = _Comparison(self._context, snapshot, entry.name, plan, progress)
         region = comparison.choose_region(position)
         return comparison.judge(region) if region else None
@@ -136,14 +150,17 @@ class _Comparison:
         stored = self._read(f"FROM {quote_identifier(self._table)} WHERE {where}")
         expected = self._read(self._slicer.select(region, inputs))
         is_equal = _are_close(stored, expected)
+
         # The stored rows may stem from any order, so a mismatch is put down to the plan only after many have agreed.
         orders = ["ALL DESC", "ALL"]
-        orders += [] if is_equal else [f"hash(edgewater_row, {seed})" for seed in range(_SHUFFLES)]
-        if (not is_equal and _picks_by_order(self._table, plan)) or any(
-            not _are_close(expected, self._read(self._reorder(order).select(region, inputs))) for order in orders
-        ):
+        if not is_equal:
+            orders += [f"hash(edgewater_row, {seed})" for seed in range(_SHUFFLES)]
+        reordered = (self._read(self._reorder(order).select(region, inputs)) for order in orders)
+        is_explained_by_query = not is_equal and _picks_by_order(self._table, plan)
+        if is_explained_by_query or not all(_are_close(expected, rows) for rows in reordered):
             _log.warning("the results of table %s depend on the order in which rows are read", self._table)
             return replace(progress, order_dependent=plan.fingerprint)
+
         if is_equal:
             return None
         times = f"from {format_time(region[0].start)} to {format_time(region[-1].end)}"
@@ -158,15 +175,17 @@ class _Comparison:
         progress = self._progress
         now_us = self._context.clock.time_us()
         retentions = read_retentions(snapshot.progress, [self._table, *plan.tables], self._context.retention_s)
-        cutoffs = {
-            table: max(item.cutoff, BEFORE_ALL if item.age_s is None else now_us - item.age_s * 1_000_000)
-            for table, item in retentions.items()
-        }
+        cutoffs = {}
+        for table, retention in retentions.items():
+            expired_us = BEFORE_ALL if retention.age_s is None else now_us - retention.age_s * 1_000_000
+            cutoffs[table] = max(retention.cutoff, expired_us)
+
         if self._table in cutoffs and find_time_axis(snapshot.stored_columns(self._table)) != plan.time:
             return ()  # Retention deletes its rows by another column.
         input_horizon = find_horizon(plan, cutoffs)
         if any(scan.neighbors for scan in plan.scans) and (progress.incomplete or input_horizon > progress.horizon):
             return ()  # The neighbor of a result at any later time may be gone.
+
         changed = self._slicer.find_affected(
             lambda table: (
                 *snapshot.journal.find_changes(table, progress.processed),
@@ -176,7 +195,10 @@ class _Comparison:
         unsure = merge_spans(
             (*progress.invalid, *progress.failed, *progress.provisional, *progress.incomplete, *changed)
         )
-        starts, ends = [BEFORE_ALL, *(span.end for span in unsure)], [*(span.start for span in unsure), AFTER_ALL]
+
+        # The valid times are the gaps between those spans.
+        starts = [BEFORE_ALL, *(span.end for span in unsure)]
+        ends = [*(span.start for span in unsure), AFTER_ALL]
         first = max(progress.horizon, input_horizon, cutoffs.get(self._table, BEFORE_ALL))
         return clip_region(tuple(map(Span, starts, ends)), first)
 
@@ -189,18 +211,14 @@ class _Comparison:
 
     def _reorder(self, order: str) -> Slicer:
         """Return a slicer that reads the rows of every source in this order."""
-        scans = tuple(
-            replace_fields(
-                scan,
-                source=replace_fields(
-                    scan.source, select=f"FROM ({scan.source.select}) edgewater_row ORDER BY {order}"
-                ),
-            )
-            for scan in self._plan.scans
-        )
-        return Slicer(
-            self._snapshot, self._table, replace_fields(self._plan, scans=scans), self._progress, self._limits
-        )
+        scans = []
+        for scan in self._plan.scans:
+            select = f"FROM ({scan.source.select}) edgewater_row ORDER BY {order}"
+            source = replace_fields(scan.source, select=select)
+            scans.append(replace_fields(scan, source=source))
+
+        plan = replace_fields(self._plan, scans=tuple(scans))
+        return Slicer(self._snapshot, self._table, plan, self._progress, self._limits)
 
     def _read(self, select: str) -> pa.Table:
         sql = f"{cast_results(select, self._columns)} LIMIT {_ROWS_MAX + 1}"
@@ -214,10 +232,11 @@ class _Comparison:
 
 def _widen(region: Region) -> Region:
     """Return four times the time of each span, for all devices."""
-    margins = (3 * (span.end - span.start) // 2 for span in region)
-    return merge_spans(
-        Span(span.start, span.end).widen(-margin, margin) for span, margin in zip(region, margins, strict=True)
-    )
+    spans = []
+    for span in region:
+        margin = 3 * (span.end - span.start) // 2
+        spans.append(Span(span.start, span.end).widen(-margin, margin))
+    return merge_spans(spans)
 
 
 def _picks_by_order(table: str, plan: Plan) -> bool:
@@ -239,6 +258,7 @@ def _are_close(first: pa.Table, second: pa.Table) -> bool:
     unmatched: defaultdict[tuple[Any, ...], list[tuple[float, ...]]] = defaultdict(list)
     for exact, numbers in sorted((others - rows).elements(), key=lambda row: row[1], reverse=True):
         unmatched[exact].append(numbers)
+
     for exact, numbers in sorted((rows - others).elements(), key=lambda row: row[1]):
         candidates = unmatched[exact]
         for index in reversed(range(len(candidates))):

@@ -93,7 +93,8 @@ class SqlEngine:
         """
         if self._takes_slow and not self._slow_tables:
             self._tables = {}
-            return False
+            return False  # No table is slow, so this engine need not even read the catalog.
+
         lake = self._context.lake
         clock = self._context.clock
         lake.publish()  # The process that committed last may have died.
@@ -108,6 +109,7 @@ class SqlEngine:
                 or snapshot.progress.get_transaction(name + REFRESH) > snapshot.transaction
             ):
                 continue
+
             started_s = clock.monotonic_s()
             try:
                 if not table.run(snapshot):
@@ -134,16 +136,22 @@ class SqlEngine:
         entries = {entry.name: entry for entry in snapshot.catalog if entry.kind in ("stored", "final")}
         reads = {name: view.reads for name, view in snapshot.saved_queries.items()}
         order = sort_by_dependency(reads | {name: entry.reads for name, entry in entries.items()})
-        owned = [entries[name] for name in order if name in entries and find_slot(name) in self.slots]
-        owned = [entry for entry in owned if self._job in (None, entry.job)]
-        if self._slow_tables is not None:
-            owned = [entry for entry in owned if (entry in self._slow_tables) == self._takes_slow]
-        known = self._tables
-        self._tables = {}
-        for entry in owned:
-            is_known = entry.name in known and known[entry.name][0] == entry
-            self._tables[entry.name] = known[entry.name] if is_known else (entry, self._create_table(entry))
+
+        previous, self._tables = self._tables, {}
+        for name in order:
+            entry = entries.get(name)
+            if entry is None or not self._owns(entry):
+                continue
+            if name in previous and previous[name][0] == entry:
+                self._tables[name] = previous[name]
+            else:
+                self._tables[name] = entry, self._create_table(entry)
         return [*self._tables]
+
+    def _owns(self, entry: CatalogEntry) -> bool:
+        if find_slot(entry.name) not in self.slots or self._job not in (None, entry.job):
+            return False
+        return self._slow_tables is None or (entry in self._slow_tables) == self._takes_slow
 
     def _create_table(self, entry: CatalogEntry) -> _Table:
         if entry.kind == "final":

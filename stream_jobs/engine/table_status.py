@@ -50,23 +50,39 @@ class TableDescription:
 
     @property
     def warnings(self) -> list[str]:
-        refused = [f"its edit is refused, and the previous definition runs: {self.refusal}"] if self.refusal else []
-        waiting = [] if self.clock_wait_s is None else [_CLOCK_WAIT]
-        return [*refused, *waiting, *list_warnings(self.status.progress)]
+        warnings = []
+        if self.refusal:
+            warnings.append(f"its edit is refused, and the previous definition runs: {self.refusal}")
+        if self.clock_wait_s is not None:
+            warnings.append(_CLOCK_WAIT)
+        return [*warnings, *list_warnings(self.status.progress)]
 
     def find_lag_s(self, now_us: int) -> float | None:
         """Return for how long the stored rows have been behind: 0 if they are not, and None if that is unknown."""
         if self.clock_wait_s is not None:
             return self.clock_wait_s
-        if self.entry.kind == "batch" or (self.status.is_behind and not self.status.progress.refreshed_us):
-            return None
-        return max(0.0, (now_us - self.status.progress.refreshed_us) / 1e6) if self.status.is_behind else 0.0
+        if self.entry.kind == "batch":
+            return None  # Its lag is in the log, and not in the lake.
+        if not self.status.is_behind:
+            return 0.0
+
+        refreshed_us = self.status.progress.refreshed_us
+        if not refreshed_us:
+            return None  # It has never been up to date.
+        return max(0.0, (now_us - refreshed_us) / 1e6)
 
     def to_json(self, now_us: int) -> dict[str, Any]:
         """Return the description as JSON values. `horizon_us` is the time before which results do not change."""
         entry = self.entry
         status = self.status
         notes = [*list_notes(status.progress), *self.missed_rows]
+        warnings = self.warnings
+        for wait in self.waits:
+            if wait["level"] == "warning":
+                warnings.append(wait["text"])
+            elif wait["level"] == "note":
+                notes.append(wait["text"])
+
         return {
             "table": entry.name,
             "job": entry.job_name,
@@ -81,8 +97,8 @@ class TableDescription:
             "horizon_us": None if status.progress.horizon == BEFORE_ALL else status.progress.horizon,
             "waiting_for": [*status.waiting_for],
             "problem": status.problem,
-            "warnings": self.warnings + [wait["text"] for wait in self.waits if wait["level"] == "warning"],
-            "notes": notes + [wait["text"] for wait in self.waits if wait["level"] == "note"],
+            "warnings": warnings,
+            "notes": notes,
         }
 
 
@@ -93,16 +109,14 @@ def describe_tables(snapshot: InternalSnapshot, clock: ClockHistory | None = Non
     """
     entries = sorted(list_entries(snapshot), key=lambda entry: (entry.job_name, entry.name))
     now_us = time.time_ns() // 1000
-    tables = [
-        TableDescription(
-            entry,
-            _read_status(snapshot, entry),
-            snapshot.progress.read_state(entry.name + REFUSED).decode(),
-            tuple(describe_waits(snapshot, entry, now_us)),
-            _describe_missed_rows(snapshot, entry) if entry.kind == "batch" else (),
-        )
-        for entry in entries
-    ]
+    tables = []
+    for entry in entries:
+        status = _read_status(snapshot, entry)
+        refusal = snapshot.progress.read_state(entry.name + REFUSED).decode()
+        waits = tuple(describe_waits(snapshot, entry, now_us))
+        missed_rows = _describe_missed_rows(snapshot, entry) if entry.kind == "batch" else ()
+        tables.append(TableDescription(entry, status, refusal, waits, missed_rows))
+
     if clock is None or clock.trusted_us == clock.latest_us:
         return tables
     return [_add_clock_wait(snapshot, table, clock.latest_us) for table in tables]
@@ -144,12 +158,15 @@ def _read_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus
     if entry.kind == "batch":
         return BATCH_STATUS
     if entry.kind == "view":
-        known = {*list_views(snapshot), WIDE, "devices", *(e.name for e in snapshot.catalog if e.kind == "stored")}
-        missing = [name for name in entry.reads if name not in known and describe_source(snapshot, name).is_missing]
+        stored = [other.name for other in snapshot.catalog if other.kind == "stored"]
+        defined = {*list_views(snapshot), WIDE, "devices", *stored}
+        missing = [name for name in entry.reads if name not in defined and describe_source(snapshot, name).is_missing]
         return replace(VIEW_STATUS, waiting_for=tuple(missing))
     if entry.kind == "paused":
         problem = f"paused: {entry.options['reason']}"
         return TableStatus("none", "the last refresh", Progress(), is_behind=True, problem=problem)
     if entry.kind == "keyed":
         return read_step_status(snapshot, entry)
-    return read_final_status(snapshot, entry) if entry.kind == "final" else read_stored_status(snapshot, entry)
+    if entry.kind == "final":
+        return read_final_status(snapshot, entry)
+    return read_stored_status(snapshot, entry)

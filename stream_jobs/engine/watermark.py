@@ -48,6 +48,7 @@ class WatermarkTracker:
         if self._candidate is None or self._candidate[0] > now:  # The clock may have been set back.
             self._candidate = now - CLOCK_SKEW_MAX, self._fetch_end_offsets()
         watermark, ends = self._candidate
+
         consumed = {
             key: position.offset
             for key, position in self._lake.list_positions().items()
@@ -55,7 +56,8 @@ class WatermarkTracker:
         }
         consumed |= snapshot.uncommitted_offsets
         if any(consumed.get((DEFAULT_JOB, partition), 0) < end for partition, end in enumerate(ends)):
-            return None
+            return None  # The candidate stays until the lake has reached its offsets.
+
         self._candidate = None
         return us_to_datetime(self._leave_out_jumps(datetime_to_us(watermark)))
 

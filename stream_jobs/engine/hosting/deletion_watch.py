@@ -33,10 +33,12 @@ class DeletionWatch:
         message = f"job {self._name} has been deleted, and starting its file again would create it anew"
         newest = max(filter(None, catalogs), key=lambda catalog: catalog["transaction"], default=None)
         if newest is not None and self._transaction is not None and newest["transaction"] > self._transaction:
-            was_deleted, self._is_deleted = self._is_deleted, self._job_id not in newest["jobs"]
+            was_deleted = self._is_deleted
+            self._is_deleted = self._job_id not in newest["jobs"]
             self._transaction = newest["transaction"]
             if self._is_deleted and not was_deleted:
                 print(message, file=sys.stderr, flush=True)
+
         if not self._is_deleted:
             return {}
         return {"state": "waiting", "waiting_for": f"you to remove its file from the command: {message}", "failing": []}

@@ -105,6 +105,7 @@ class _EngineProcess:
         tables.start()
         names.start()
         tune_garbage_collector()
+
         while not self._stopping.is_set():
             self._follow_runners(lake, probe)
             waiting_for = probe.describe_outage() or sql.waiting_for
@@ -120,6 +121,7 @@ class _EngineProcess:
                 )
             )
             self._stopping.wait(INTERVAL_S)
+
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         sql.stop()
         self._close_jobs([*self._jobs])
@@ -141,14 +143,16 @@ class _EngineProcess:
     def _close_jobs(self, addresses: Collection[str]) -> None:
         self._closing = [closer for closer in self._closing if closer.is_alive()]
         for address in addresses:
-            self._closing.append(closer := self._jobs.pop(address).closer)
+            closer = self._jobs.pop(address).closer
+            self._closing.append(closer)
             closer.start()
 
 
 def _main(worker_pid: int) -> int:
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != worker_pid:
-        return 0
+        return 0  # The worker died before the kernel was asked to pass that on.
+
     # If the machine runs out of memory, the kernel should kill this process and not one that ingests.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("500", "ascii")
@@ -156,6 +160,7 @@ def _main(worker_pid: int) -> int:
     apply_log_format("engine")
     quiet_library_loggers()
     start_closing_idle_databases()
+
     try:
         values = json.loads(sys.stdin.readline())
         values["kafka_client"] = KafkaConnection(**values["kafka_client"])

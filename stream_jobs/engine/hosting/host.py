@@ -163,6 +163,7 @@ class OwnEngine:
         for thread in threads:
             thread.stop()
         self._stopping.set()
+
         deadline_s = time.monotonic() + STOP_TIMEOUT_S
         for thread in threads:
             thread.join(deadline_s)

@@ -61,6 +61,7 @@ def become_light_process(
         "limits": [settings.step_timeout_s, settings.step_memory_bytes_max],
     }
     arguments = [settings.run_dir, settings.name, fields, engine_job, None if step_inputs is None else steps, watched]
+
     sys.stdout.flush()
     # A signal that arrives during the start must wait for the new process.
     signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
@@ -120,7 +121,8 @@ def _main(
     deletion = DeletionWatch(*watched)
     pace = StatusPace()
     while not (stopping.is_set() or deletion.should_exit):
-        fields |= engine.fields() if engine else {}
+        if engine is not None:
+            fields |= engine.fields()
         if pace.take_turn(dict(fields), time.monotonic()):
             status.write(WorkerStatus(**fields | deletion.check(read_catalogs(run_dir))))
         stopping.wait(_INTERVAL_S)

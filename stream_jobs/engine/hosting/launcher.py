@@ -84,6 +84,7 @@ class EngineLauncher:
                 if str(error) != self._error:
                     _log.warning("cannot check or start the engine process: %s", error)
                 self._error = str(error)
+
             now_s = time.monotonic()
             is_in_use = self._process is not None or now_s < self._needed_until_s
             self._stopping.wait(_POLL_INTERVAL_S if is_in_use else self._check_at_s - now_s)
@@ -92,12 +93,14 @@ class EngineLauncher:
     def _poll(self, now_s: float) -> None:
         if self._process is not None and self._process.poll() is not None:
             self._handle_exit(self._process, now_s)
+
         if now_s >= self._check_at_s:
             self._check_at_s = now_s + CHECK_INTERVAL_S
             if self._is_needed():
                 self._needed_until_s = now_s + IDLE_S
             elif now_s >= self._needed_until_s:
                 self._stop_process()
+
         if self._process is None and self._start_at_s <= now_s < self._needed_until_s:
             self._start_process(now_s)
         if self._process is not None and (slots := self._get_slots()) is not None and slots != self._sent_slots:
@@ -150,5 +153,6 @@ class EngineLauncher:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+
         if self._settings.run_dir:
             remove_status(Path(self._settings.run_dir) / f"{get_engine_name(self._settings.name)}.json")

@@ -54,10 +54,8 @@ class RunnerServer:
                 try:
                     _check_peer(connection)
                     while True:
-                        _send(
-                            connection,
-                            self._run(msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunRequest))),
-                        )
+                        request = msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunRequest))
+                        _send(connection, self._run(request))
                 except (OSError, RetryError, *DECODE_ERRORS) as error:
                     _log.debug("the connection to the engine has ended: %s", error)
                 self._is_unused.set()

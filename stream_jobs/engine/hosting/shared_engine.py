@@ -50,6 +50,7 @@ class SharedEngine:
             self._offer,
             {"stalled": describe_blocked_call(), "waiting_for": describe_waiting_steps()},
         ]
+
         for engine in read_engine_statuses(self._run_dir):
             self._seen_s = time.monotonic()
             parts += [engine.jobs.get(address, {}), {"failing": list_table_failures(engine.tables, self._job_id)}]

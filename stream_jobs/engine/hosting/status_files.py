@@ -66,34 +66,42 @@ def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:
 
 
 def _read_live_statuses(run_dir: str, prefix: str, status_type: type[S]) -> list[S]:
-    paths = sorted(Path(run_dir).glob(f"{prefix}*.json")) if run_dir else []
-    statuses = [load_status(run_dir, path.stem, status_type) for path in paths]
-    running = [status for status in statuses if status is not None and status.state != "stopped"]
-    return [status for status in running if status.pid > 0 and is_alive(status.pid, status.at)]
+    if not run_dir:
+        return []
+
+    statuses = []
+    for path in sorted(Path(run_dir).glob(f"{prefix}*.json")):
+        status = load_status(run_dir, path.stem, status_type)
+        if status is None or status.state == "stopped":
+            continue
+        if status.pid > 0 and is_alive(status.pid, status.at):
+            statuses.append(status)
+    return statuses
 
 
 def list_table_failures(tables: Iterable[DerivedTableEntry], job_id: str) -> list[FailureEntry]:
     """Return the entries of `failing` for a job's SQL tables that fail or are paused. Steps report themselves."""
-    return [
-        {
-            "step": table["table"],
-            "table": table["table"],
-            "batches": 0,
-            "last_error": f"table {table['table']}: {table['problem']}",
-        }
-        for table in tables
-        if table["job_id"] == job_id and table["problem"] and table["kind"] != "keyed"
-    ]
+    failures: list[FailureEntry] = []
+    for table in tables:
+        if table["job_id"] == job_id and table["problem"] and table["kind"] != "keyed":
+            name = table["table"]
+            error = f"table {name}: {table['problem']}"
+            failures.append({"step": name, "table": name, "batches": 0, "last_error": error})
+    return failures
 
 
 def merge_fields(*parts: Mapping[str, Any]) -> dict[str, Any]:
     """Combine the status fields of the parts that run one job: add the counts and failures, and derive the state."""
-    merged = {key: value for part in parts for key, value in part.items()}
+    merged: dict[str, Any] = {}
+    failing = {}
+    for part in parts:
+        merged.update(part)
+        for failure in part.get("failing", ()):
+            failing[failure["step"], failure["last_error"]] = failure
+
     waiting_for = next((part["waiting_for"] for part in parts if part.get("waiting_for")), "")
     is_stopped = any(part.get("state") == "stopped" for part in parts)
-    failing = {
-        (failure["step"], failure["last_error"]): failure for part in parts for failure in part.get("failing", ())
-    }
+
     if is_stopped:
         state = "stopped"
     elif waiting_for:

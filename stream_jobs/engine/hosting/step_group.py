@@ -54,7 +54,9 @@ class StepGroup:
         member = self._member
         if member is not None and (slots := member.slots) is not None:
             return slots
-        return frozenset(range(SLOTS) if self._error else ())
+        if self._error:
+            return frozenset(range(SLOTS))  # It cannot join the group, so it takes all the work.
+        return frozenset()
 
     def describe_stall(self) -> str:
         """Return a problem if the group has neither assigned slots nor failed for a long time, or else ""."""
@@ -94,7 +96,8 @@ class StepGroup:
         logged: Collection[int] | None = None
         try:
             while not self._stopping.is_set():
-                if (await asyncio.wait([running], timeout=_POLL_INTERVAL_S))[0]:
+                finished, _ = await asyncio.wait([running], timeout=_POLL_INTERVAL_S)
+                if finished:
                     return running.result()
                 if (slots := member.slots) is not None and slots != logged:
                     logged = slots

@@ -60,19 +60,23 @@ class TableWatch(PeriodicCheck):
         earlier, self._behind_since = self._behind_since, {}
         descriptions = [table for table in descriptions if self._job in (None, table.entry.job)]
         self.notices = [*_list_notices(descriptions)][:NOTICES_MAX]
-        tables = [
-            self._describe(table, earlier)
-            for table in descriptions
-            if table.entry.kind not in ("view", "batch") or table.refusal
-        ]
+
+        tables = []
+        for table in descriptions:
+            is_refreshed = table.entry.kind not in ("view", "batch")
+            if is_refreshed or table.refusal:
+                tables.append(self._describe(table, earlier))
         self.tables = sorted(tables, key=lambda table: (not table["problem"], not table["notes"]))[:TABLES_MAX]
-        self._interval_s = min(5 * INTERVAL_S, max(INTERVAL_S, (time.thread_time() - started_s) / _CPU_SHARE))
+
+        cpu_s = time.thread_time() - started_s
+        self._interval_s = min(5 * INTERVAL_S, max(INTERVAL_S, cpu_s / _CPU_SHARE))
 
     def _describe(self, table: TableDescription, earlier: dict[tuple[str, object], float]) -> DerivedTableEntry:
         entry = table.entry
         status = table.status
         now_s = self._clock.monotonic_s()
         notes = table.warnings
+
         # The time of the last refresh would not do: after a quiet week, one new row makes a table "a week behind".
         # A final table waits for its window, and steps record their progress only with their checkpoints.
         if entry.kind == "stored" and status.is_behind and not status.problem and not status.waiting_for:
@@ -80,6 +84,7 @@ class TableWatch(PeriodicCheck):
             behind_s = now_s - self._behind_since.setdefault(key, earlier.get(key, now_s))
             if behind_s >= FAR_BEHIND_S:
                 notes = [f"it is far behind: it has not been up to date for {format_duration(behind_s)}", *notes]
+
         return {
             "table": entry.name,
             "job": entry.job_name,

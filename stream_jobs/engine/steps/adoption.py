@@ -50,13 +50,15 @@ def adopt_steps(
     links = []
     for step in describe_job(job).steps:
         if (step.name, "seq") not in old:
-            continue
+            continue  # The earlier release has not run this step.
         source = StepInput(snapshot, step, QueryLimits())
         if source.plan.missing:
             continue
+
         retentions = read_retentions(snapshot.progress, source.plan.tables, retention_s)
         entries, progress = _adopt_step(source, old.get((step.name, "key"), {}), old[step.name, "seq"], retentions)
-        rows += [StateTable(job_id, step.id).build_rows(snapshot, entries)] if entries else []
+        if entries:
+            rows.append(StateTable(job_id, step.id).build_rows(snapshot, entries))
         links += [snapshot.progress.update_progress(step.id, progress, slot) for slot in range(SLOTS)]
     return pa.concat_tables(rows) if rows else None, links
 
@@ -72,16 +74,19 @@ def _adopt_step(
         or bool(list_result_keys(source, Span(BEFORE_ALL, oldest)))
     )
     horizon = max(find_lost_horizon(source.plan, retentions), BEFORE_ALL + has_lost_rows)
+
     if list_result_keys(source, EVERYTHING[0]) - checkpoints.keys():
         # Results have overridden their key, so they cannot be replaced key by key. Recompute them, or freeze them.
         if not has_lost_rows:
             return {}, None
         horizon = max([horizon, *(checkpoint.last + 1 for checkpoint in checkpoints.values())])
+
     entries: StateEntries = {}
     for key, checkpoint in checkpoints.items():
         history = create_history(source.step, key)
         history.checkpoints = [checkpoint]
         encode_history(key, history, entries)
+
     uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(source.snapshot, table))
     return entries, Progress(
         definition=source.definition,
@@ -98,6 +103,7 @@ def _convert_states(source: StepInput, states: StateEntries) -> dict[str, Checkp
     values = [f"json_extract_string(old, '$[{index}]') AS {quote_identifier(name)}" for index, name in enumerate(key)]
     sql = f'SELECT {source.name_result_key(key)} FROM (SELECT {", ".join(values)} FROM "edgewater keys")'  # noqa: S608
     old = pa.table({"old": pa.array([entry.removeprefix("key ") for entry in states], pa.string())})
+
     checkpoints = {}
     for name, value in zip(source.query(sql, keys=old)[0].to_pylist(), states.values(), strict=True):
         position, state = msgspec.msgpack.decode(value, type=tuple[list[Any], msgspec.Raw])
@@ -108,16 +114,19 @@ def _convert_states(source: StepInput, states: StateEntries) -> dict[str, Checkp
 
 def _count_read_rows(source: StepInput, checkpoints: Mapping[str, Checkpoint], marks: StateEntries) -> tuple[int, int]:
     """Give the checkpoints the count and hash of their rows. Return the times of the first row and first unread row."""
-    sessions = [
-        (*msgspec.json.decode(entry.removeprefix("seq ")), msgspec.msgpack.decode(seq)) for entry, seq in marks.items()
-    ]
+    sessions = []
+    for entry, seq in marks.items():
+        device, epoch = msgspec.json.decode(entry.removeprefix("seq "))
+        sessions.append((device, epoch, msgspec.msgpack.decode(seq)))
     schema = pa.schema({"device": pa.string(), "epoch": pa.int64(), "seq": pa.int64()})
     last_seqs = pa.table([*zip(*sessions, strict=True)] or [(), (), ()], schema)
+
     sql = f"""SELECT "{KEY}", coalesce(input.seq <= marks.seq, false), count(*),
             (sum("{HASH}") % {HASH_MODULUS})::BIGINT, min("{TIME}")
         FROM ({source.select(EVERYTHING)}) input LEFT JOIN "edgewater marks" marks
             ON marks.device IS NOT DISTINCT FROM input.device AND marks.epoch = input.epoch
         GROUP BY 1, 2"""  # noqa: S608 - names are quoted
+
     oldest = unread = AFTER_ALL
     columns = (column.to_pylist() for column in source.query(sql, marks=last_seqs).columns)
     for key, is_read, count, hash_sum, first in zip(*columns, strict=True):

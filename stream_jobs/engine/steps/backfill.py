@@ -59,7 +59,7 @@ class BackfillCounter:
         if self._clock.monotonic_s() >= self._count_at_s:
             self._count(source, pending)
         if self._left is None:
-            return
+            return  # The backlog has not lasted long enough to be counted.
 
         row_s = (self._clock.monotonic_s() - self._started_s) / max(1, self._fed_rows)
         left_s = round(row_s * self._left.total())

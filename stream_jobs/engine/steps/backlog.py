@@ -34,6 +34,7 @@ def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
     progress = read_step_progress(source)
     if progress.definition != source.definition or end_us <= progress.horizon:
         return {}
+
     changed = merge_spans(
         (
             *source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed)),
@@ -41,6 +42,7 @@ def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
             *progress.provisional,
         )
     )
+
     starts = {}
     for horizon, slots in group_slots(snapshot.progress, source.step.id, range(SLOTS)).items():
         histories = load_histories(source, StateTable(job_id, source.step.id), slots, horizon)

@@ -41,6 +41,7 @@ def describe_rejected_result(table: str, result: Row, error: Exception) -> Failu
 def find_origin(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the row's device, epoch and seq, as far as it has them. A view may have anything under these names."""
     origin: dict[str, Any] = {name: row[name] for name in ("epoch", "seq") if type(row.get(name)) is int}
+
     # `devices erase` ignores the case of the column's name, and takes numbers for names.
     for name, value in row.items():
         if str(name).lower() == "device" and type(value) in (str, int):

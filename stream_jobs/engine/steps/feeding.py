@@ -99,6 +99,7 @@ class Feeder:
                 continue
             if end < AFTER_ALL and outcome.states[-1:] == [None]:
                 raise RejectError(part.warning)  # A backfill cannot go on without its checkpoints.
+
             if history.is_stale:
                 part.replaced += _list_replaced(source, work, timing.horizon, end)
             _add_checkpoints(work, outcome, hashes, timing)
@@ -123,6 +124,7 @@ class Feeder:
             for key, history in keys.items()
             if history.checkpoints and history.checkpoints[-1].is_live
         ]
+
         part = Part()
         for work, outcome in self._run(source, pa.table({}), works, part):
             if outcome.is_lost:
@@ -144,11 +146,14 @@ class Feeder:
         rows = source.read(clip_region(region, end=end), starts, rows_max + 1)
         if rows.num_rows <= rows_max:
             return rows, end
+
         # With known cuts, the following parts need not scan all later rows.
         self._cuts = self._cuts or _find_part_ends(source, region)
         end = pc.max(rows[TIME]).as_py()
         if pc.min(rows[TIME]).as_py() < end:
             return rows.filter(pc.less(rows[TIME], end)), end
+
+        # All these rows have the same time, and a part cannot end among them.
         rows = source.read(clip_region(region, end=end + 1), starts, None)
         # With that many keys, a last part without rows would cost almost as much as this one.
         has_later_rows = source.read(clip_region(region, end + 1), starts, 1).num_rows > 0
@@ -158,14 +163,19 @@ class Feeder:
         self, source: StepInput, rows: pa.Table, works: list[_Work], part: Part
     ) -> Iterator[tuple[_Work, KeyOutcome]]:
         """Yield each work with its outcome. Once the function has taken too long, leave the rest to the next part."""
-        yield from ((work, KeyOutcome()) for work in works if not (work.events or work.run.is_live))
+        for work in works:
+            if not (work.events or work.run.is_live):
+                yield work, KeyOutcome()  # The runner has nothing to do for this key.
+
         works = [work for work in works if work.events or work.run.is_live]
         heads = {work.run.key: work.history.checkpoints[-1] for work in works if work.history.checkpoints}
         self._states.load_states(source.snapshot, heads)
+
         for batch in _split_into_requests(source.step, works, self._size.rows):
-            for work in batch if heads else ():
-                if (head := heads.get(work.run.key)) is not None:
-                    work.run.state = head.state
+            if heads:
+                for work in batch:
+                    if (head := heads.get(work.run.key)) is not None:
+                        work.run.state = head.state
             content = encode_rows(_select_rows(rows, batch))
             request = RunRequest(source.step.id, content, [work.run for work in batch], source.time_column)
             reply = self._runner.run(request)
@@ -209,11 +219,15 @@ def find_unread_region(source: StepInput, keys: Mapping[str, History], starts: M
         device = keys[key].device if is_by_device else None
         if start < by_device.get(device, AFTER_ALL + 1):
             by_device[device] = start
+
     earliest = sorted(by_device.items(), key=lambda item: item[1])[: DEVICES_MAX + 1]
-    return merge_spans(
-        (Span(start, AFTER_ALL, None if device is None or "\0" in device else (device,)) for device, start in earliest),
-        2,
-    )
+    spans = []
+    for device, start in earliest:
+        if device is None or "\0" in device:
+            spans.append(Span(start, AFTER_ALL))
+        else:
+            spans.append(Span(start, AFTER_ALL, (device,)))
+    return merge_spans(spans, 2)
 
 
 def _plan_works(
@@ -224,6 +238,7 @@ def _plan_works(
     groups = pc.run_end_encode(rows[KEY].combine_chunks())
     ranges = dict(zip(groups.values.to_pylist(), pairwise([0, *groups.run_ends.to_pylist()]), strict=True))
     ranges |= dict.fromkeys(keys.keys() - ranges.keys(), (len(times), len(times)))
+
     is_last = end == AFTER_ALL
     works = []
     for key, (start, stop) in ranges.items():
@@ -243,11 +258,13 @@ def _plan_run(step: StepDescription, work: _Work, timing: Timing, is_last: bool)
     if head is not None:
         run.previous_us = head.row_us
         run.is_idle = head.is_idle
+
     work.events = run.times
     if is_last and step.idle_us and timing.watermark_us is not None:
         _plan_idle_call(work, step.idle_us, timing.watermark_us)
     if not work.events:
         return
+
     if head is not None and head.is_live:
         run.is_live = True
     # Earlier parts end with a checkpoint. Otherwise a row that fails in a later part would undo them, forever.
@@ -262,7 +279,7 @@ def _plan_idle_call(work: _Work, idle_us: int, watermark_us: int) -> None:
     if run.times:
         row_us = run.times[-1]
     elif run.is_idle or run.previous_us is None:
-        return
+        return  # The call has been made, or the key has never had a row.
     else:
         row_us = run.previous_us
     if row_us + idle_us < watermark_us:
@@ -302,7 +319,8 @@ def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> li
     if source.step.idle_us and run.previous_us is not None and work.events:
         # The only result that can still be made before the horizon is that of the idle function.
         idle_us = run.previous_us + source.step.idle_us
-        ranges += [(run.key, idle_us, idle_us + 1)] if start <= idle_us < horizon else []
+        if start <= idle_us < horizon:
+            ranges.append((run.key, idle_us, idle_us + 1))
     return ranges
 
 
@@ -312,6 +330,7 @@ def _add_checkpoints(work: _Work, outcome: KeyOutcome, part_hashes: Sequence[int
     checkpoints = work.history.checkpoints
     if not events:
         return
+
     hashes = part_hashes[work.start : work.stop]
     if not run.cuts and not run.ends_idle:
         (state,) = outcome.states
@@ -320,6 +339,7 @@ def _add_checkpoints(work: _Work, outcome: KeyOutcome, part_hashes: Sequence[int
         )
     else:
         _add_cut_checkpoints(work, outcome, hashes)
+
     if len(checkpoints) > 1:
         work.history.thin(list_boundaries(events[-1], timing.now_us, timing.horizons), timing.horizon)
 

@@ -92,24 +92,27 @@ class History(msgspec.Struct, gc=False):
         checkpoints = self.checkpoints
         while checkpoints and checkpoints[-1].first >= horizon and (self.last >= time or checkpoints[-1].is_live):
             time = min(time, checkpoints.pop().first)
-        self.resume = max(time if self.resume is None else min(self.resume, time), self.last + 1, horizon)
+        if self.resume is not None:
+            time = min(self.resume, time)
+
+        self.resume = max(time, self.last + 1, horizon)
         self.skip = 0
         self.is_stale = True
 
     def thin(self, boundaries: Sequence[int], horizon: int) -> None:
         """Keep the last checkpoint before each of the ascending `boundaries`, and the one at the horizon."""
-        kept: list[Checkpoint] = []
+        remaining: list[Checkpoint] = []
         for checkpoint, following in pairwise(self.checkpoints):
             is_at_horizon = checkpoint.first < horizon <= following.first
             has_boundary = bisect_right(boundaries, checkpoint.last) < bisect_right(boundaries, following.last)
             is_whole = checkpoint.last < following.first and not checkpoint.is_live
             if is_whole and (is_at_horizon or (has_boundary and checkpoint.first >= horizon)):
-                kept.append(checkpoint)
+                remaining.append(checkpoint)
             elif checkpoint.last >= horizon:
                 following.first = checkpoint.first
                 following.count = UNKNOWN if checkpoint.count == UNKNOWN else following.count + checkpoint.count
                 following.hash = (following.hash + checkpoint.hash) % HASH_MODULUS
-        self.checkpoints = kept + self.checkpoints[-1:]
+        self.checkpoints = remaining + self.checkpoints[-1:]
 
 
 def list_boundaries(last: int, now_us: int, horizons: tuple[int, ...], *, is_coarse: bool = False) -> Sequence[int]:
@@ -128,4 +131,5 @@ def _list_boundaries(last: int, present: int, horizons: tuple[int, ...], is_coar
 def find_cuts(times: Sequence[int], previous: int | None, boundaries: Sequence[int]) -> list[int]:
     """Return the indexes of the ascending `times` that directly follow a boundary. `previous` precedes them all."""
     start = bisect_right(boundaries, times[0] if previous is None else previous)
-    return sorted({bisect_left(times, time) for time in boundaries[start : bisect_right(boundaries, times[-1])]})
+    stop = bisect_right(boundaries, times[-1])
+    return sorted({bisect_left(times, time) for time in boundaries[start:stop]})

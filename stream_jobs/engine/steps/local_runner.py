@@ -90,10 +90,11 @@ class LocalRunner:
         loop = RowLoop(step, table.schema)
         outcomes = [self._run_key(loop, run, [*islice(rows, len(run.times))]) for run in request.keys]
 
-        results = {name: encode_results(name, step.key, loop.outputs, loop.failures) for name in step.tables}
-        return RunReply(
-            outcomes, {name: parts for name, parts in results.items() if parts}, loop.failures, loop.warning
-        )
+        results = {}
+        for name in step.tables:
+            if parts := encode_results(name, step.key, loop.outputs, loop.failures):
+                results[name] = parts
+        return RunReply(outcomes, results, loop.failures, loop.warning)
 
     def _run_key(self, loop: RowLoop, run: KeyRun, rows: list[Row]) -> KeyOutcome:
         name = (loop.step.tables[0], run.key)

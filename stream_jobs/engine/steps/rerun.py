@@ -113,11 +113,13 @@ class Rerun:
         self._job = self._runner.describe()
         self._journal = journal
         self._since = BEFORE_ALL if since is None else datetime_to_us(since)
+
         if since is not None:
             self._wait_for_checkpoints()
         snapshot = self._take_snapshot()
         self._job_id = find_job_id(snapshot.catalog, job.name) or job.name
         self._identity = f"{lake.lake_id} {version} {self._describe_origin(snapshot)}"
+
         self._shares: dict[str, dict[tuple[int, ...], _Share]] = {step.id: {} for step in self._job.steps}
         self._results = {table: JournaledResults() for step in self._job.steps for table in step.tables}
         self._part_ends: dict[str, Counter[int]] = {step.id: Counter() for step in self._job.steps}
@@ -125,6 +127,7 @@ class Rerun:
         self._failures: dict[str, list[Failure]] = {step.id: [] for step in self._job.steps}
         self._backlog: dict[str, dict[str, int]] = {step.id: {} for step in self._job.steps}
         self.rows = 0
+
         for entry, place in read_entries(journal, self._identity):
             self._apply(entry, place)
 
@@ -156,9 +159,11 @@ class Rerun:
             changes.failing += letters.select(["step_table", "payload", "reason"]).to_pylist()
             times = letters[ROW_TS_COLUMN].cast(pa.int64()).to_pylist()
             failing = Counter(zip(letters[ROW_KEY_COLUMN].to_pylist(), times, strict=True))
+
             ranges: dict[str, list[range]] = {}
             for key, start, end in self._list_ranges(source):
                 ranges.setdefault(key, []).append(range(start, end))
+
             for letter_id, (key, time_us) in StepLetters(source, self._job_id).locate().items():
                 if failing[key, time_us]:
                     failing[key, time_us] -= 1
@@ -260,16 +265,19 @@ class Rerun:
         for history in histories.values():
             history.rewind(BEFORE_ALL, horizon)
             history.thin((), horizon)
+
         frozen = {key: history.checkpoints[-1] for key, history in histories.items() if history.checkpoints}
         states.load_states(source.snapshot, frozen)
         histories = {key: create_history(step, key) for key in frozen}
         for key, checkpoint in frozen.items():
             histories[key].checkpoints = [replace(checkpoint, stored=None, count=UNKNOWN)]
+
         find = partial(find_history, source, slots, histories)
         verify_keys(source, clip_region(EVERYTHING, horizon), horizon, histories, find)
         for history in histories.values():
             history.read_from(AFTER_ALL - 1)  # The idle function may be due for a key without rows.
             history.is_stale = True
+
         progress = Progress(definition=source.definition, processed=source.snapshot.transaction, horizon=horizon)
         store = source.snapshot.progress
         if not (store.read_progress(step.id, slots[0]) or Progress()).definition:
@@ -287,10 +295,12 @@ class Rerun:
         uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
         progress = replace(share.progress, provisional=merge_spans((*share.progress.provisional, *uncommitted)))
         horizons = list_horizons(source.plan, read_retentions(snapshot.progress, source.plan.tables), now_us)
+
         while keys := {key: history for key, history in share.histories.items() if history.resume is not None}:
             part = feeder.feed(source, keys, Timing(progress.horizon, horizons, now_us, watermark_us=now_us))
             if warning := part.warning or feeder.encode_live_states(source, keys, progress.horizon):
                 raise RejectError(warning)
+
             entry = JournalEntry(self._identity, step.id, slots, progress, keys, rows=part.rows)
             entry.idle_results = [(key, start) for key, start, _ in part.replaced if start < progress.horizon]
             for table, parts in part.results.items():
@@ -327,12 +337,16 @@ class Rerun:
         shares = self._shares[source.step.id]
         by_slot = {slot: share for slots, share in shares.items() for slot in slots}
         backlog = self._backlog[source.step.id]
-        idle_results = (result for share in shares.values() for result in share.idle_results)
-        ranges = [(key, at, at + 1) for key, at in idle_results if at >= backlog.get(key, self._since)]
+        ranges = []
+        for share in shares.values():
+            for key, at in share.idle_results:
+                if at >= backlog.get(key, self._since):
+                    ranges.append((key, at, at + 1))
+
         failed_keys = StepLetters(source, self._job_id).list_keys(self._since)
         for key in {*failed_keys, *backlog, *list_result_keys(source, Span(self._since, AFTER_ALL))}:
-            if (share := by_slot.get(create_history(source.step, key).slot)) is not None:
-                start = share.starts.get(key, share.progress.horizon)
+            if (owner := by_slot.get(create_history(source.step, key).slot)) is not None:
+                start = owner.starts.get(key, owner.progress.horizon)
                 ranges.append((key, max(start, backlog.get(key, self._since)), AFTER_ALL))
         return ranges
 
@@ -375,17 +389,20 @@ class Rerun:
         state_rows = []
         letter_edits = []
         links = [update_pause(store, step.id, None) for step in self._job.steps]
+
         for source in self._list_sources(snapshot):
             step = source.step
             ranges = self._list_ranges(source)
             if find_step_owner(snapshot, self._job.name, step) != self._job_id:
                 raise RejectError(f"the lake has another definition of step {step.name}, or none; start the job first")
+
             for table in step.tables:
                 changes[table] = self._build_rewrite(source, table, ranges).plan()
             letter_edits.append(StepLetters(source, self._job_id).plan(self._build_letters(source), ranges))
             state_rows.append(self._build_state_rows(snapshot, step))
             for slots, share in self._shares[step.id].items():
                 links += [store.update_progress(step.id, self._finish(source, share, slot), slot) for slot in slots]
+
         if letters := combine_letter_edits(snapshot, letter_edits):
             changes[DEAD_LETTERS] = letters
         if any(rows.num_rows for rows in state_rows):

@@ -69,11 +69,10 @@ class TableRewrite:
         for period in self.periods:
             parts = [*map(self._conform, self.read(period))]
             rows = pa.concat_tables(parts, promote_options="permissive") if parts else None
-            clipped = [
-                (key, max(start, period.start), min(end, period.end))
-                for key, start, end in ranges
-                if start < period.end and period.start < end
-            ]
+            clipped = []
+            for key, start, end in ranges:
+                if start < period.end and period.start < end:
+                    clipped.append((key, max(start, period.start), min(end, period.end)))
             yield compare_results(self.source, self.table, rows, clipped)
 
     def plan(self) -> Replacement:

@@ -50,12 +50,14 @@ def _build_table(key: Sequence[str], results: Sequence[Output]) -> pa.Table:
     defaults = {name: [row[name] for row in rows] for name in key}
     if "ts" in names and "ts" not in key:
         defaults["ts"] = [*map(us_to_datetime, times)]
+
     values = dict(defaults)
     for name in names:
         if name in defaults:
             values[name] = [record.get(name, default) for record, default in zip(records, defaults[name], strict=True)]
         elif name not in (ROW_TS_COLUMN, ROW_KEY_COLUMN):
             values[name] = [record.get(name) for record in records]
+
     time_column = pa.array(times, _TIMESTAMP)
     columns = {"ts": time_column} | {name: build_column(name, column) for name, column in values.items()}
     columns[ROW_TS_COLUMN] = time_column

@@ -202,7 +202,9 @@ def _to_table(ranges: Sequence[Range]) -> pa.Table:
 
 def _bound_times(ranges: Sequence[Range]) -> str:
     """Return a condition that is true for all results in `ranges`, and lets DuckDB skip files."""
-    return span_condition(Span(min(item[1] for item in ranges), max(item[2] for item in ranges)), ROW_TS_COLUMN, None)
+    first = min(start for _, start, _ in ranges)
+    last = max(end for _, _, end in ranges)
+    return span_condition(Span(first, last), ROW_TS_COLUMN, None)
 
 
 def _select_stored(source: StepInput, table: str, ranges: Sequence[Range]) -> str:
@@ -216,11 +218,13 @@ def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Rem
     columns = source.committed.stored_columns(table)
     position = f"list_position(?, {source.name_result_key([column.name for column in columns])})"
     where = f"{_ROW_US} >= list_extract(?, {position}) AND {_ROW_US} < list_extract(?, {position})"
+
     predicates = []
     for group in _split(sorted(ranges, key=lambda item: item[1])):
         keys, starts, ends = map(list, zip(*group, strict=True))
         condition = f"{_bound_times(group)} AND {where}"
         predicates.append(parse_predicate(table, condition, [starts, keys, ends, keys], columns))
+
     deletion = plan_deletion(source.committed, table, predicates) if predicates else None
     return None if deletion is None else deletion.removal
 

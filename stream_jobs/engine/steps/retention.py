@@ -16,6 +16,7 @@ def list_horizons(plan: Plan, retentions: Mapping[str, Retention], now_us: int) 
     ages = {table: retention.age_s for table, retention in retentions.items() if retention.age_s}
     if not ages:
         return ()
+
     due = find_horizon(plan, {table: find_next_cutoff(age_s, now_us) for table, age_s in ages.items()})
     horizons = {due}
     for table, age_s in ages.items():
@@ -30,5 +31,6 @@ def group_slots(store: ProgressStore, step: str, slots: Collection[int]) -> dict
     """Return `slots` by their horizon, which can differ between slots that had different owners."""
     groups: dict[int, list[int]] = {}
     for slot in sorted(slots):
-        groups.setdefault((store.read_progress(step, slot) or Progress()).horizon, []).append(slot)
+        progress = store.read_progress(step, slot) or Progress()
+        groups.setdefault(progress.horizon, []).append(slot)
     return groups

@@ -64,14 +64,17 @@ class RowLoop:
         self._replays.clear()
         self._can_restore = not run.is_live
         self._is_lost = False
+
         if run.cuts or self._gap_us is not None:
             states = self._feed_with_stops(run, rows)
         else:
             states = []
             self._feed(self.step.function, rows, run.times)
+
         if self._is_lost:
             del self.outputs[earlier_outputs:], self.failures[earlier_failures:]
             return KeyOutcome(is_lost=True)
+
         # With a checkpoint after a failure, the next failure does not have to repeat this one.
         stays_live = run.keeps_live and len(self.failures) == earlier_failures
         states.append(None if stays_live else self._encode())
@@ -99,12 +102,14 @@ class RowLoop:
         """Return the gaps that are long enough for `idle` or `forget`, by the index of the row that ends them."""
         if self._gap_us is None:
             return {}
-        pairs = enumerate(zip([run.previous_us, *run.times], run.times, strict=False))
-        return {
-            index: time_us - previous_us
-            for index, (previous_us, time_us) in pairs
-            if previous_us is not None and time_us - previous_us > self._gap_us
-        }
+
+        gaps = {}
+        previous_us = run.previous_us
+        for index, time_us in enumerate(run.times):
+            if previous_us is not None and time_us - previous_us > self._gap_us:
+                gaps[index] = time_us - previous_us
+            previous_us = time_us
+        return gaps
 
     def _pass_gap(self, run: KeyRun, index: int, gap_us: int) -> None:
         if self.step.idle_us is not None and gap_us > self.step.idle_us:
@@ -119,6 +124,7 @@ class RowLoop:
         previous_us = run.times[index - 1] if index else run.previous_us
         if (run.is_idle and not index) or previous_us is None or step.idle_us is None or step.on_idle is None:
             return
+
         time_us = previous_us + step.idle_us
         key = {
             name: pa.scalar(value).cast(self._schema.field(name).type).as_py()
@@ -180,9 +186,11 @@ class RowLoop:
         for calls in (self.outputs, self._replays):
             while calls and calls[-1][1] is row:
                 calls.pop()
+
         if not self._can_restore:
             self._is_lost = True
             return
+
         self.state = self.step.decode_state(self._encoded)
         try:
             for function, earlier_row in self._replays:

@@ -48,4 +48,6 @@ class RowsAhead:
     def covers(self, span: Span) -> bool:
         if span.start < self._span.start:
             return False
-        return self._span.devices is None or (span.devices is not None and {*span.devices} <= {*self._span.devices})
+        if self._span.devices is None:
+            return True  # The rows of all devices were read.
+        return span.devices is not None and set(span.devices).issubset(self._span.devices)

@@ -45,13 +45,15 @@ class StateTable:
 
     def load_states(self, snapshot: InternalSnapshot, checkpoints: Mapping[str, Checkpoint]) -> None:
         """Read the large states of these checkpoints, which are given by key."""
-        wanted = {
-            f"state {item.stored} {key}": item
-            for key, item in checkpoints.items()
-            if item.state is None and item.stored is not None
-        }
-        values = self.read(snapshot, "entry IN (SELECT unnest(?))", [*wanted]) if wanted else {}
-        for entry, checkpoint in wanted.items():
+        unloaded = {}
+        for key, checkpoint in checkpoints.items():
+            if checkpoint.state is None and checkpoint.stored is not None:
+                unloaded[f"state {checkpoint.stored} {key}"] = checkpoint
+        if not unloaded:
+            return
+
+        values = self.read(snapshot, "entry IN (SELECT unnest(?))", [*unloaded])
+        for entry, checkpoint in unloaded.items():
             if entry not in values:
                 raise RejectError(f"{JOB_MEMORY} has lost its entry {entry}; run `edgewater jobs rerun`")
             checkpoint.state = values[entry]
@@ -109,6 +111,7 @@ def encode_history(key: str, history: History, entries: StateEntries) -> None:
         checkpoints = checkpoints[:-1]
     if history.stored or _has_large_state(checkpoints):
         checkpoints = _encode_large_states(key, history, checkpoints, entries)
+
     is_empty = not checkpoints and resume is None
     entries[f"history {key}"] = TOMBSTONE if is_empty else _ENCODER.encode((checkpoints, resume))
     if history.is_marked:
@@ -130,11 +133,15 @@ def _encode_large_states(
     """Give each large state an entry of its own, and return the checkpoints without those states."""
     used = {item.stored for item in checkpoints if item.stored is not None}
     free = (number for number in count() if number not in used)
-    entries.update((f"state {number} {key}", TOMBSTONE) for number in history.stored if number not in used)
+    for number in history.stored:
+        if number not in used:
+            entries[f"state {number} {key}"] = TOMBSTONE
+
     for item in checkpoints:
         if item.stored is None and item.state is not None and len(item.state) > _INLINE_BYTES_MAX:
             item.stored = next(free)
             entries[f"state {item.stored} {key}"] = item.state
+
     stored = [item if item.stored is None else msgspec.structs.replace(item, state=None) for item in checkpoints]
     history.checkpoints[: max(len(stored) - 1, 0)] = stored[:-1]  # Only the current state stays in memory.
     history.stored = tuple(item.stored for item in stored if item.stored is not None)
@@ -160,14 +167,17 @@ def load_histories(source: StepInput, states: StateTable, slots: Collection[int]
     histories = {}
     store = source.snapshot.progress
     started = {slot for slot in slots if (store.read_progress(source.step.id, slot) or Progress()).definition}
+
     for entry, value in states.read(source.snapshot, "starts_with(entry, 'history ')").items():
         key = entry.removeprefix("history ")
         if (history := create_history(source.step, key)).slot not in slots:
             continue
+
         history.checkpoints, history.resume = _DECODER.decode(value)
         history.stored = tuple(item.stored for item in history.checkpoints if item.stored is not None)
         history.saved_until = history.last
         history.is_stale = True
+
         if (mark := marks.get(f"rewound {key}")) is not None:
             history.saved_until = msgspec.msgpack.decode(mark)
             history.is_marked = True

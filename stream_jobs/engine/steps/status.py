@@ -79,15 +79,16 @@ def read_step_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableSt
         refreshed_us=min(item.refreshed_us for item in slots),
         backfill=_combine_backfills(slots, time.time_ns() // 1000),
     )
+
     refresh = describe_step_refresh(step.key, is_batch=is_batch)
     try:
         plan = plan_step_input(snapshot, step)
         check_step_input(step, plan, read_retentions(snapshot.progress, plan.tables))
     except RejectError as error:
         return TableStatus(refresh, "the last results", progress, is_behind=True, problem=progress.error or str(error))
-    is_behind = any(item.invalid or not item.definition for item in slots) or any(
-        snapshot.journal.find_changes(table, progress.processed) for table in plan.tables
-    )
-    is_behind |= progress.backfill is not None
+
+    has_unfinished_work = progress.backfill is not None or any(slot.invalid or not slot.definition for slot in slots)
+    changes = (snapshot.journal.find_changes(table, progress.processed) for table in plan.tables)
+    is_behind = has_unfinished_work or any(changes)
     queries_see = "the last results" if progress.error else QUERIES_SEE
     return TableStatus(refresh, queries_see, progress, is_behind, tuple(plan.missing), progress.error)

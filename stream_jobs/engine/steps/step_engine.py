@@ -83,6 +83,7 @@ class StepEngine:
         self._retention_s = retention_s or {}
         self._limits = limits
         self._commit_delay_max_s = commit_delay_max_s
+
         self._slots: frozenset[int] = frozenset()
         self._shares: dict[StepDescription, list[StepShare]] = {}
         self._schemas: dict[str, dict[Plan, pa.Schema]] = {}
@@ -91,6 +92,7 @@ class StepEngine:
         self._retry_s: dict[StepDescription, float] = {}
         self._deferring: set[str] = set()
         """The ids of the steps that have had uncommitted results."""
+
         self._results = 0
         self._keys: dict[str, int] = {}
         self._dead_letters = 0
@@ -109,16 +111,19 @@ class StepEngine:
             self.close()
             self._slots = slots
             self._keys = {}
+
         job = self._runner.describe()
         self._shares = {step: shares for step, shares in self._shares.items() if step in job.steps}
         self._lake.publish()  # The process that committed last may have died.
         self._reads.drop_old()
+        if not slots:
+            return False  # Other processes have all keys.
 
         has_more = False
         snapshot = None
         expires_s = 0.0
         now_us = self._clock.time_us()
-        for step in job.steps if slots else ():
+        for step in job.steps:
             if self._clock.monotonic_s() < self._retry_s.get(step, float("-inf")):
                 continue
             # Steps can share their reads only if they see the same rows, although new ones keep arriving.
@@ -139,18 +144,12 @@ class StepEngine:
     def close(self) -> None:
         """Commit all results and a checkpoint of every changed key. The engine can be used again afterwards."""
         shares, self._shares = self._shares, {}
-        for step, share in ((step, share) for step, items in shares.items() for share in items):
-            try:
-                if share.has_unsaved_progress:
-                    self._lake.publish()
-                    snapshot = self._lake.snapshot(merged=False)
-                    share.follow_commits(snapshot)
-                    if share.is_current(snapshot) and self._is_published(snapshot, step):
-                        share.save(StepInput(snapshot, step, self._limits), {})
-                if share.uncommitted.file_name is not None:
-                    share.uncommitted.delete_unused_file(self._lake.snapshot(merged=False))
-            except EdgewaterError as error:
-                _log.warning("step %s has no new checkpoint, so some rows will be read again: %s", step.name, error)
+        for step, step_shares in shares.items():
+            for share in step_shares:
+                try:
+                    self._close_share(step, share)
+                except EdgewaterError as error:
+                    _log.warning("step %s has no new checkpoint, so some rows will be read again: %s", step.name, error)
 
         try:
             # A step that has failed may have left results behind.
@@ -159,6 +158,17 @@ class StepEngine:
             self._deferring.clear()
         except EdgewaterError as error:
             _log.warning("some results stay uncommitted until their step runs again: %s", error)
+
+    def _close_share(self, step: StepDescription, share: StepShare) -> None:
+        if share.has_unsaved_progress:
+            self._lake.publish()
+            snapshot = self._lake.snapshot(merged=False)
+            share.follow_commits(snapshot)
+            if share.is_current(snapshot) and self._is_published(snapshot, step):
+                share.save(StepInput(snapshot, step, self._limits), {})
+
+        if share.uncommitted.file_name is not None:
+            share.uncommitted.delete_unused_file(self._lake.snapshot(merged=False))
 
     def fields(self) -> StepsEntry:
         """Return the fields for the status file."""
@@ -198,7 +208,8 @@ class StepEngine:
         retentions = read_retentions(snapshot.progress, source.plan.tables, self._retention_s)
         check_step_input(step, source.plan, retentions)
         if source.plan.missing:
-            return False
+            return False  # Its input does not exist yet.
+
         if not shares:
             groups = group_slots(snapshot.progress, step.id, self._slots).values()
             shares = [
@@ -207,6 +218,7 @@ class StepEngine:
             ]
         if step.idle_us is not None:
             self._update_watermark(snapshot)
+
         reports = [share.run(source, retentions, self._watermark_us) for share in shares]
         self._shares[step] = shares
         self._keys[step.id] = sum(len(share.histories) for share in shares)
@@ -249,13 +261,13 @@ class StepEngine:
         self._commit_abandoned_results(snapshot, step)
         self._retry_s[step] = self._clock.monotonic_s() + _RETRY_INTERVAL_S
         self._report(step, error)
+
         store = snapshot.progress
-        stored = {slot: store.read_progress(step.id, slot) or Progress() for slot in self._slots}
-        links = [
-            store.update_progress(step.id, replace(progress, error=error), slot)
-            for slot, progress in stored.items()
-            if progress.error != error
-        ]
+        links = []
+        for slot in self._slots:
+            progress = store.read_progress(step.id, slot) or Progress()
+            if progress.error != error:
+                links.append(store.update_progress(step.id, replace(progress, error=error), slot))
         if links:
             commit_replacements(self._lake, {}, links)
 
@@ -272,6 +284,7 @@ class StepEngine:
             self._log_error(failures[-1].reason, len(failures))
         elif has_rows:
             self._failing.record_success(step.name)
+
         if warning and not failures:
             self._report(step, warning, is_stopped=False)
         elif has_rows or step.id in self._stopped:
@@ -281,7 +294,11 @@ class StepEngine:
     def _report(self, step: StepDescription, error: str, *, is_stopped: bool = True) -> None:
         """Put an error that concerns no single row in the status and, now and then, in the log."""
         is_repeated = is_stopped and step.id in self._errors and self._errors[step.id]["last_error"] == error
-        self._stopped = self._stopped | {step.id} if is_stopped else self._stopped - {step.id}
+        if is_stopped:
+            self._stopped.add(step.id)
+        else:
+            self._stopped.discard(step.id)
+
         at = self._clock.time_us() / 1e6
         self._errors[step.id] = {"step": step.name, "batches": 0, "last_error": error, "at": at}
         if not is_repeated:

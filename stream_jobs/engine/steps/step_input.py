@@ -58,12 +58,14 @@ def check_step_input(step: StepDescription, plan: Plan, retentions: Mapping[str,
     """Raise RejectError if `step` cannot read the input with this plan. An input that does not exist yet passes."""
     if plan.missing:
         return
+
     reads = f"step {step.name} reads {step.input}"
     if plan.full_refresh_reason:
         raise RejectError(
             f"{reads}, whose rows cannot be followed in the order of time ({plan.full_refresh_reason}); "
             "give it a table or view with a time column, or store the query with stored=True"
         )
+
     if refusal := find_refusal(plan, None, retentions):
         raise RejectError(f"{reads}, but {refusal}")
     expiring = {table for table, retention in retentions.items() if retention.age_s}
@@ -132,6 +134,7 @@ class StepInput:
         schema = self._schemas.get(self.plan) or self.slicer.run(f"{self.slicer.select(())} LIMIT 0").schema
         self._schemas.clear()
         self._schemas[self.plan] = schema
+
         unknown = [name for name in self.step.key if name not in schema.names]
         if unknown and not self.step.is_batch:
             raise RejectError(
@@ -301,10 +304,10 @@ class StepInput:
         bounds = pa.table({"key": pa.array([*starts], pa.string()), "start": pa.array([*starts.values()], pa.int64())})
         rows = f"""FROM ({self.select(region)}) input SEMI JOIN "edgewater starts" starts
             ON input."{KEY}" = starts.key AND input."{TIME}" >= starts.start"""
-        rows += "" if rows_max is None else f' ORDER BY "{TIME}" LIMIT {rows_max}'
-        return self._query_shared(
-            f'FROM ({rows}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}', starts=bounds.sort_by("key")
-        )
+        if rows_max is not None:
+            rows += f' ORDER BY "{TIME}" LIMIT {rows_max}'
+        sql = f'FROM ({rows}) ORDER BY "{KEY}", "{TIME}", {self._order_ties()}'
+        return self._query_shared(sql, starts=bounds.sort_by("key"))
 
     def list_key_types(self) -> list[tuple[str, str]]:
         """Return the name of each key column, and the SQL type in which results store it."""
@@ -314,10 +317,13 @@ class StepInput:
 
     def name_result_key(self, columns: Sequence[str]) -> str:
         """Return SQL for the key of a result in a table with these columns."""
-        values = [
-            f"TRY_CAST({quote_identifier(name)} AS {sql_type})" if name in columns else "NULL"
-            for name, sql_type in self.list_key_types()
-        ]
+        values = []
+        for name, sql_type in self.list_key_types():
+            if name in columns:
+                values.append(f"TRY_CAST({quote_identifier(name)} AS {sql_type})")
+            else:
+                values.append("NULL")
+
         key = self._name_key(values)
         return f"coalesce({ROW_KEY_COLUMN}::VARCHAR, {key})" if ROW_KEY_COLUMN in columns else key
 
@@ -325,10 +331,14 @@ class StepInput:
         """Return SQL for a key. A time in it is written as in UTC, whichever zone the query has."""
         if self.plan.timezone == "UTC":
             return name_key(values)
-        return name_key(
-            f"timezone('UTC', {value})::VARCHAR || '+00'" if sql_type == "TIMESTAMPTZ" else value
-            for value, (_, sql_type) in zip(values, self.list_key_types(), strict=True)
-        )
+
+        utc_values = []
+        for value, (_, sql_type) in zip(values, self.list_key_types(), strict=True):
+            if sql_type == "TIMESTAMPTZ":
+                utc_values.append(f"timezone('UTC', {value})::VARCHAR || '+00'")
+            else:
+                utc_values.append(value)
+        return name_key(utc_values)
 
     def _order_ties(self) -> str:
         if self._is_wide:

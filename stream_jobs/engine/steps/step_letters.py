@@ -54,9 +54,13 @@ def combine_letter_edits(snapshot: InternalSnapshot, edits: Sequence[LetterEdit]
     """Return one change for the edits of several steps, whose dead letters may share a file."""
     columns = snapshot.columns(DEAD_LETTERS)
     conditions = [parse_predicate(DEAD_LETTERS, edit.condition, (), columns) for edit in edits if edit.condition]
-    deletion = plan_deletion(snapshot, DEAD_LETTERS, conditions) if conditions else None
+    removal = None
+    if conditions and (deletion := plan_deletion(snapshot, DEAD_LETTERS, conditions)) is not None:
+        removal = deletion.removal
+
     parts = [edit.appended for edit in edits if edit.appended.num_rows]
-    return Replacement(pa.concat_tables(parts) if parts else None, None if deletion is None else deletion.removal)
+    appended = pa.concat_tables(parts) if parts else None
+    return Replacement(appended, removal)
 
 
 class StepLetters:
@@ -92,6 +96,7 @@ class StepLetters:
         located = [failure for failure in failures if failure.key is not None]
         if rejected:
             located += self._add_input_rows(self._locate_results(rejected))
+
         letters = [
             {
                 "payload": failure.payload,
@@ -116,7 +121,10 @@ class StepLetters:
         """
         if not ranges or not self._has_files:
             return LetterEdit(letters, letters.num_rows)
-        stored = self._read(ranges, "SEMI", min(item[1] for item in ranges), max(item[2] for item in ranges) - 1)
+
+        first_us = min(start for _, start, _ in ranges)
+        last_us = max(end for _, _, end in ranges) - 1
+        stored = self._read(ranges, "SEMI", first_us, last_us)
         is_new = _find_unmatched(letters, stored)
         is_obsolete = _find_unmatched(stored, letters)
         added = letters.filter(pa.array(is_new, pa.bool_()))
@@ -124,6 +132,7 @@ class StepLetters:
         obsolete_times = [time for time, obsolete in zip(times, is_obsolete, strict=True) if obsolete]
         if not obsolete_times:
             return LetterEdit(added, added.num_rows)
+
         # One condition deletes everything from the first to the last obsolete row. What stays is written again.
         first, last = min(obsolete_times), max(obsolete_times)
         stays = [first <= time <= last and not obsolete for time, obsolete in zip(times, is_obsolete, strict=True)]
@@ -162,6 +171,7 @@ class StepLetters:
         region = merge_spans(Span(time, time + 1) for time in places["us"].to_pylist())
         sql = f"""FROM ({source.select(region)}) input SEMI JOIN "edgewater places" places
             ON input."{KEY}" = places.key AND input."{TIME}" = places.us ORDER BY ALL"""
+
         inputs: dict[tuple[str | None, int | None], list[dict[str, Any]]] = {}
         for row in source.query(sql, places=places).to_pylist():
             inputs.setdefault((row[KEY], row[TIME]), []).append({name: row[name] for name in source.schema.names})
@@ -219,7 +229,12 @@ def _describe_input(failure: Failure, rows: Sequence[Mapping[str, Any]]) -> Fail
     origins = [find_origin(row) for row in rows]
     if len({origin.get("device") for origin in origins}) != 1:
         return failure
+
     heading = "input row:" if len(rows) == 1 else f"one of the {len(rows):,} input rows of this key and time:"
     lines = [f"  {encode_payload(row).decode()[:REASON_CHARACTERS_MAX]}" for row in rows[:_INPUT_ROWS_SHOWN]]
-    shared = {name: value for name, value in origins[0].items() if all(o.get(name) == value for o in origins)}
+    shared = {}
+    for name, value in origins[0].items():
+        is_unanimous = all(origin.get(name) == value for origin in origins)
+        if is_unanimous:
+            shared[name] = value
     return msgspec.structs.replace(failure, traceback="\n".join([heading, *lines]), **shared)

@@ -91,10 +91,12 @@ class StepShare:
         self._step = step
         self._states = StateTable(job, step.id)
         self._feeder = Feeder(runner, self._states)
+
         self._transactions = {slot: store.get_transaction(step.id + REFRESH, slot) for slot in slots}
         self._stored = {slot: store.read_progress(step.id, slot) or Progress() for slot in slots}
         self._progress = combine_progress([*self._stored.values()])
         """The progress that a checkpoint would have now."""
+
         self.histories = load_histories(source, self._states, slots, self._progress.horizon)
         self._pending = {key for key, history in self.histories.items() if history.resume is not None}
         self._unsaved = {key for key, history in self.histories.items() if not history.checkpoints}
@@ -102,6 +104,7 @@ class StepShare:
         """The size of the states of a step with a codec that are encoded, but not stored."""
         self._backfill = BackfillCounter(clock, self._stored)
         self._idle_keys = IdleKeys(self.histories, step.idle_us)
+
         self._seen_files: tuple[str, ...] | None = None
         """The files with uncommitted rows in the last pass. None before the first one."""
         self._seen_rows: dict[str, pa.Table | None] | None = None
@@ -163,7 +166,7 @@ class StepShare:
         elif has_changes or marks or counted_slots:
             self._commit(source.snapshot, changes, marks, self._build_result_progress(slots))
         else:
-            return report
+            return report  # There is nothing to store.
         report.has_committed = True
         return report
 
@@ -204,11 +207,13 @@ class StepShare:
                 self._pending.add(key)
             elif not history.checkpoints:
                 del self.histories[key]
+
         progress = replace(self._progress, refreshed_us=self._clock.time_us())
         if self._pending:
             start = min(self.histories[key].resume or BEFORE_ALL for key in self._pending)
             progress = replace(progress, invalid=(Span(start, AFTER_ALL),))
         self._commit(source.snapshot, changes, entries, dict.fromkeys(self._stored, progress), freed)
+
         self._unsaved.clear()
         self._unsaved_bytes = 0
         self._saved_s = self._clock.monotonic_s()
@@ -239,10 +244,12 @@ class StepShare:
 
         verification = verify_keys(source, changed, horizon, self.histories, find_history)
         self._report_ignored(verification.ignored)
-        for key in self._list_keys_with_outcomes(source, changed[0].start) if is_first else ():
-            if (history := find_history(key)) is not None:
-                history.read_from(max(history.last + 1, changed[0].start))
-                verification.changed.add(key)
+        if is_first:
+            for key in self._list_keys_with_outcomes(source, changed[0].start):
+                if (history := find_history(key)) is not None:
+                    history.read_from(max(history.last + 1, changed[0].start))
+                    verification.changed.add(key)
+
         self._unsaved |= verification.changed
         self._pending.update(key for key in verification.changed if self.histories[key].resume is not None)
 
@@ -258,31 +265,35 @@ class StepShare:
         committed = {table: snapshot.journal.find_changes(table, progress.processed) for table in tables}
         files = snapshot.list_uncommitted_files(*tables)
         is_new = progress.definition != source.definition
-        if not (is_new or any(committed.values())) and self._seen_files == files:
+        has_lasting_change = is_new or any(committed.values())
+        if not has_lasting_change and self._seen_files == files:
             return ()
-        appended = None if is_new or any(committed.values()) else self._find_appended(source)
+
+        appended = None if has_lasting_change else self._find_appended(source)
         self._seen_files = files
         self._seen_rows = {table: snapshot.uncommitted_rows(table) for table in tables if table in snapshot.tables}
         uncommitted = {table: find_uncommitted_region(snapshot, table) for table in tables}
-        provisional = source.slicer.find_affected(uncommitted.__getitem__)
+        provisional = source.slicer.find_affected(lambda table: uncommitted[table])
         self._progress = replace(
             progress,
             definition=source.definition,
-            processed=snapshot.transaction if is_new or any(committed.values()) else progress.processed,
+            processed=snapshot.transaction if has_lasting_change else progress.processed,
             provisional=provisional,
         )
-        self._report_ignored(
-            span
-            for table, region in committed.items()
-            for span in clip_region(region, end=progress.keep_from.get(table, BEFORE_ALL))
-            if span.start > BEFORE_ALL
-        )
+
+        ignored = []
+        for table, region in committed.items():
+            frozen = clip_region(region, end=progress.keep_from.get(table, BEFORE_ALL))
+            ignored += [span for span in frozen if span.start > BEFORE_ALL]
+        self._report_ignored(ignored)
+
         if is_new:
             return EVERYTHING
         if appended is not None:
             source.has_few_new_rows = True
             return appended
-        return merge_spans((*progress.provisional, *provisional, *source.slicer.find_affected(committed.__getitem__)))
+        affected = source.slicer.find_affected(lambda table: committed[table])
+        return merge_spans((*progress.provisional, *provisional, *affected))
 
     def _find_appended(self, source: StepInput) -> Region | None:
         """Return what the uncommitted rows since the last pass affect, or None if the earlier ones need a new check."""
@@ -294,7 +305,7 @@ class StepShare:
             if region is None:
                 return None
             regions[table] = region
-        return source.slicer.find_affected(regions.__getitem__)
+        return source.slicer.find_affected(lambda table: regions[table])
 
     def _report_ignored(self, spans: Iterable[Span]) -> None:
         ignored = merge_spans((*self._progress.ignored, *spans), REPORTED_SPANS_MAX)
@@ -334,6 +345,7 @@ class StepShare:
         if not has_run and not snapshot.progress.is_overtaken(self._step.id):
             unread = []  # A new step starts with the rows that retention has not touched.
             progress = replace(progress, excluded_before=horizon)
+
         for key, history in self.histories.items():
             for checkpoint in history.checkpoints:
                 if checkpoint.first < horizon <= checkpoint.last:
@@ -344,6 +356,7 @@ class StepShare:
                 unread.append(Span(history.resume, horizon))
                 history.resume = max(horizon, history.last + 1)
                 history.skip = 0
+
         lost = clip_region(merge_spans(unread), progress.horizon, horizon)
         incomplete = merge_spans((*progress.incomplete, *lost), REPORTED_SPANS_MAX)
         self._progress = replace(progress, horizon=horizon, incomplete=incomplete)
@@ -355,19 +368,22 @@ class StepShare:
         progress = self._progress
         if horizon <= progress.horizon or is_input_backfilling(source.snapshot, source.plan.tables, horizon):
             return
+
         unread = [span.start for span in clip_region(progress.provisional, progress.horizon)]
         unread += [self.histories[key].resume or BEFORE_ALL for key in self._pending]
         # A state that only the runner has could be lost, and its rows would then have to be read again.
         heads = (item for key in self._unsaved for item in self.histories[key].checkpoints[-1:])
         unread += [head.first for head in heads if head.is_live]
         if min(unread, default=AFTER_ALL) < horizon:
-            return
-        across = [
-            (key, checkpoint)
-            for key, history in self.histories.items()
-            for checkpoint in history.checkpoints
-            if checkpoint.first < horizon <= checkpoint.last
-        ]
+            return  # Rows before it may still have to be read.
+
+        across = []
+        for key, history in self.histories.items():
+            for checkpoint in history.checkpoints:
+                spans_horizon = checkpoint.first < horizon <= checkpoint.last
+                if spans_horizon:
+                    across.append((key, checkpoint))
+
         replayable = [key for key, checkpoint in across if checkpoint.first >= progress.horizon]
         if replayable and self._prepared_horizon != horizon:
             # Retention is new, or its age has changed. A replay adds the missing checkpoints.
@@ -377,6 +393,7 @@ class StepShare:
             self._pending.update(replayable)
             self._unsaved.update(replayable)
             return
+
         for key, checkpoint in across:
             checkpoint.count = UNKNOWN
             self._unsaved.add(key)
@@ -409,7 +426,9 @@ class StepShare:
             rows = conform_results(self._lake, table, part.results.get(table, ()), part.failures)
             if change := plan_results(source, table, rows, part.replaced):
                 changes[table] = change
-                report.results += 0 if change.appended is None else change.appended.num_rows
+                if change.appended is not None:
+                    report.results += change.appended.num_rows
+
         if part.failures or part.replaced:
             letters = StepLetters(source, self._states.job)
             edit = letters.plan(letters.build(part.failures, self._clock.time_us()), part.replaced)
@@ -423,6 +442,7 @@ class StepShare:
         earned = (now_s - self._credited_s) * CHECKPOINT_BYTES_PER_DAY / 86_400 * len(self._stored) / SLOTS
         self._credit_bytes = min(self._credit_bytes + earned, _BURST_BYTES)
         self._credited_s = now_s
+
         if not self.has_unsaved_progress:
             return False
         if self._unsaved_bytes > _UNSAVED_BYTES_MAX:
@@ -443,7 +463,7 @@ class StepShare:
         if self._pending or not self.uncommitted.can_wait(snapshot):
             return False
         if DEAD_LETTERS in changes or any(change.removal is not None for change in changes.values()):
-            return False
+            return False  # Only appended results can wait.
 
         # Once the input is committed, `status` says that the step is behind until it has a checkpoint.
         follows_input = self._has_new_commits and bool(changes or self.uncommitted)

@@ -109,7 +109,7 @@ class UncommittedResults:
         slot, origin = min(self._origins.items())
         number = snapshot.progress.get_transaction(self._step + REFRESH, slot)
         if number == origin:
-            return None
+            return None  # Nothing has been committed since.
 
         stored = snapshot.progress.read_progress(self._step, slot) or Progress()
         record = self._lake.read_record(number)

@@ -53,6 +53,7 @@ def verify_keys(
         first_times = {}
         for period in source.split(changed):
             first_times = source.find_first_times(period) | first_times
+
     for key, first in first_times.items():
         if (history := find_history(key)) is not None:
             history.read_from(first)
@@ -64,11 +65,11 @@ def _summarize(
     source: StepInput, changed: Region, scanned: Region, histories: Mapping[str, History], suspects: _Suspects
 ) -> tuple[dict[tuple[str, int], _Summary], dict[str, int]]:
     """Return the summary of each suspect by its key and time, and the time of each key's first other row."""
-    ranges = [
-        (key, low, checkpoint.last, checkpoint is histories[key].checkpoints[-1])
-        for key, items in suspects.items()
-        for low, checkpoint in items
-    ]
+    ranges = []
+    for key, key_suspects in suspects.items():
+        head = histories[key].checkpoints[-1]
+        for low, checkpoint in key_suspects:
+            ranges.append((key, low, checkpoint.last, checkpoint is head))
 
     summaries: dict[tuple[str, int], _Summary] = {}
     first_times: dict[str, int] = {}
@@ -96,10 +97,12 @@ def _compare_checkpoints(
             summary = summaries.get((key, checkpoint.last), _Summary())
             if (summary.rows, summary.hash) == (checkpoint.count, checkpoint.hash):
                 continue
+
             verification.changed.add(key)
             if checkpoint.first >= horizon:
                 _handle_difference(histories[key], checkpoint, summary, horizon)
                 break
+            # A checkpoint with rows before the horizon cannot be undone.
             if checkpoint.count != UNKNOWN:
                 device = histories[key].device
                 verification.ignored.append(Span(horizon, checkpoint.last + 1, None if device is None else (device,)))
@@ -112,8 +115,10 @@ def _find_suspects(
 ) -> tuple[_Suspects, Region]:
     """Return the checkpoints whose rows may have changed, each with its first possible time, and where those are."""
     suspects: _Suspects = {}
-    starts, ends = [span.start for span in changed], [span.end for span in changed]
+    starts = [span.start for span in changed]
+    ends = [span.end for span in changed]
     is_by_device = source.is_by_device
+
     for key, history in histories.items():
         if history.last < changed[0].start:
             continue
@@ -122,14 +127,18 @@ def _find_suspects(
             for index, span in enumerate(changed)
             if span.devices is None or not is_by_device or history.device in span.devices
         ]
+        if not spans:
+            continue  # Only other devices have changed.
+
         low = horizon
-        for checkpoint in history.checkpoints if spans else ():
+        for checkpoint in history.checkpoints:
             touching = [index for index, span in spans if max(span.start, low) < min(span.end, checkpoint.last + 1)]
             if touching:
                 suspects.setdefault(key, []).append((low, checkpoint))
                 starts[touching[0]] = min(starts[touching[0]], max(checkpoint.first, horizon))
                 ends[touching[0]] = max(ends[touching[0]], checkpoint.last + 1)
             low = max(horizon, checkpoint.last + 1)
+
     # The rows of a key without a device can come from any device.
     devices = [span.devices if is_by_device or not suspects else None for span in changed]
     return suspects, merge_spans(map(Span, starts, ends, devices))
@@ -143,5 +152,7 @@ def _handle_difference(history: History, checkpoint: Checkpoint, summary: _Summa
         # The new rows have the time of the last one, but sort after it.
         history.resume = checkpoint.last
         history.skip = len(ties) - added
+    elif summary.first is None:
+        history.rewind(checkpoint.first, horizon)
     else:
-        history.rewind(checkpoint.first if summary.first is None else min(summary.first, checkpoint.first), horizon)
+        history.rewind(min(summary.first, checkpoint.first), horizon)
