@@ -4,7 +4,7 @@ If the answer depends on the order of the input, the query gets a warning and is
 mismatch, the plan is distrusted: the table gets a full refresh, or is paused where retention would make that wrong.
 
 Limits: a check runs at most every `INTERVAL_S`, on one thread, and checks take a hundredth of the time. One that
-exceeds `_TIMEOUT_S` or `_ROWS_MAX` decides nothing.
+exceeds `_TIMEOUT_S`, `_ROWS_MAX` or `_ARRAY_BYTES_MAX` decides nothing.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from lake.derived.stored_tables import EngineContext
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.query.views.saved_queries import parse_query
+from lake.tables.large_values import is_list_type
 from lake.tables.row_regions import format_time, region_condition
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis
@@ -46,6 +47,8 @@ INTERVAL_S = 60.0
 _PACE = 100
 _TIMEOUT_S = 10.0
 _ROWS_MAX = 50_000
+_ARRAY_BYTES_MAX = 4_000_000
+"""Arrays are compared as Python objects, which take about ten times their size."""
 _RADIUS_US = 300_000_000
 _SHUFFLES = 16
 _TOLERANCE = 1e-6
@@ -227,6 +230,10 @@ class _Comparison:
         rows = self._snapshot.query_with([*self._slicer.carried.values()], sql, reads, limits).arrow()
         if rows.num_rows > _ROWS_MAX:
             raise RejectError(f"the range has more than {_ROWS_MAX} results")
+
+        array_bytes = sum(column.nbytes for column in rows.columns if is_list_type(column.type))
+        if array_bytes > _ARRAY_BYTES_MAX:
+            raise RejectError(f"the range has more than {_ARRAY_BYTES_MAX} bytes of arrays")
         return rows
 
 
@@ -280,12 +287,23 @@ def _count_rows(table: pa.Table) -> Counter[tuple[tuple[Any, ...], tuple[float, 
     ]
     counts: Counter[tuple[tuple[Any, ...], tuple[float, ...]]] = Counter()
     for row in zip(*(column.to_pylist() for column in columns), strict=True):
-        numbers = tuple(value for value in row if isinstance(value, float) and math.isfinite(value))
-        exact = tuple(_mask_float(value) if isinstance(value, float) else value for value in row)
-        counts[exact, numbers] += 1
+        numbers: list[float] = []
+        exact = _extract_floats(row, numbers)
+        counts[exact, tuple(numbers)] += 1
     return counts
 
 
-def _mask_float(value: float) -> str:
-    """Return a float's stand-in for the exact comparison. Finite floats are compared apart, with a tolerance."""
-    return "finite" if math.isfinite(value) else repr(value)
+def _extract_floats(values: Sequence[Any], numbers: list[float]) -> tuple[Any, ...]:
+    """Append the finite floats of a row or an array to `numbers`, and return its values with a stand-in for each."""
+    exact: list[Any] = []
+    for value in values:
+        if isinstance(value, list):
+            exact.append(_extract_floats(value, numbers))
+        elif not isinstance(value, float):
+            exact.append(value)
+        elif math.isfinite(value):
+            numbers.append(value)
+            exact.append("finite")
+        else:
+            exact.append(repr(value))  # NaN would not equal itself.
+    return tuple(exact)

@@ -155,3 +155,26 @@ def test_slow_check_delays_the_next_one_by_a_hundred_times_its_duration(lake, mo
     assert len(judged) == 1
     world.run()
     assert len(judged) == 2
+
+
+def test_right_table_with_an_array_gets_no_finding(lake) -> None:
+    world = World(lake, HOURLY.replace("sum(value)", "[sum(value), NULL, 'nan'::DOUBLE]"))
+    world.write((1, 0.1), (2, 0.2), (3, 0.3))  # Their sum is rounded differently in another order.
+    world.run(3)
+    assert list_warnings(world.status.progress) == []
+    assert not world.status.problem
+
+
+@pytest.mark.usefixtures("short_reach")
+def test_wrong_value_in_an_array_is_found(lake) -> None:
+    world = World(lake, HOURLY.replace("sum(value)", "[min(value), max(value)]"))
+    miss_a_row(world)
+    assert query(lake, "SELECT total FROM t") == [([1.0, 2.0],)]
+
+
+@pytest.mark.usefixtures("short_reach")
+def test_range_with_too_large_arrays_is_not_compared(lake, monkeypatch) -> None:
+    monkeypatch.setattr(self_check, "_ARRAY_BYTES_MAX", 8)
+    world = World(lake, HOURLY.replace("sum(value)", "[min(value), max(value)]"))
+    miss_a_row(world)
+    assert list_warnings(world.status.progress) == []
