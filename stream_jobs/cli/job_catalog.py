@@ -67,6 +67,7 @@ def add_catalog_commands(commands: Any) -> None:
 
 def _run_list(arguments: argparse.Namespace) -> None:
     from lake.tables.row_regions import format_time
+    from stream_jobs.engine.hosting.status_files import read_stopped_jobs
     from stream_jobs.engine.table_status import describe_tables
     from stream_jobs.jobs.job import DEFAULT_JOB
 
@@ -74,9 +75,15 @@ def _run_list(arguments: argparse.Namespace) -> None:
     snapshot = commits.snapshot(merged=False)
     now_us = commits.clock.time_us()
     tables = [table.to_json(now_us) for table in describe_tables(snapshot, commits.coordinator.assess_clock(now_us))]
+    stopped = read_stopped_jobs(str(Path(arguments.dir or DIRECTORY, "run")))
+    for table in tables:
+        # Workers refresh the SQL tables of a job that has no process.
+        table["is_stopped"] = table["job"] in stopped and table["kind"] in ("batch", "keyed")
+
     if arguments.json:
         print_json(tables)
         return
+
     rows = [("job", "table", "kind", "lag", "horizon", "refresh")]
     notes = []
     for table in tables:
@@ -86,6 +93,8 @@ def _run_list(arguments: argparse.Namespace) -> None:
         waiting = [f"waiting for {', '.join(table['waiting_for'])}"] if table["waiting_for"] else []
         remarks = table["problem"], *waiting, *table["warnings"], *table["notes"]
         notes += [f"{table['table']}: {remark}" for remark in remarks if remark]
+
+    notes += sorted({stopped[table["job"]] for table in tables if table["is_stopped"]})
     others = snapshot.progress.list_log_consumers() - {DEFAULT_JOB, *(table["job_id"] for table in tables)}
     notes += [f"job {job} has not run since the upgrade, but holds the log" for job in sorted(others)]
     for line in [*(align_columns(rows) if tables else ["no job has tables in this lake"]), *map(escape_text, notes)]:
@@ -93,6 +102,8 @@ def _run_list(arguments: argparse.Namespace) -> None:
 
 
 def _describe_lag(table: dict[str, Any]) -> str:
+    if table["is_stopped"]:
+        return "stopped"
     if backfill := table["backfill"]:
         share = f"{100 * backfill['done'] // backfill['total']}% of {count_of(backfill['total'], 'row')}"
         return share if backfill["left_s"] is None else f"{share}, {format_duration(backfill['left_s'])} left"

@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
-from edgewater.status.jobs import CatalogJobs, DerivedTableEntry, EngineStatus, FailureEntry, RunnerEntry, WorkerStatus
+from edgewater.status.jobs import (
+    STOPPED_JOB,
+    CatalogJobs,
+    DerivedTableEntry,
+    EngineStatus,
+    FailureEntry,
+    RunnerEntry,
+    WorkerStatus,
+)
+from edgewater.status.services import UpStatus
 from edgewater.system.processes.process_state import is_alive
 
 if TYPE_CHECKING:
@@ -24,6 +33,7 @@ __all__ = [
     "read_catalogs",
     "read_engine_statuses",
     "read_runner_offers",
+    "read_stopped_jobs",
 ]
 
 S = TypeVar("S", bound=Status)
@@ -57,6 +67,26 @@ def read_catalogs(run_dir: str) -> list[CatalogJobs]:
 def list_running_jobs(run_dir: str) -> set[str]:
     """Return the names of the jobs that have a live process."""
     return {worker.job for worker in _read_live_statuses(run_dir, _WORKER, WorkerStatus)}
+
+
+def read_stopped_jobs(run_dir: str) -> dict[str, str]:
+    """Return the default worker's warning about each job that has no process, by the job's name."""
+    workers = _read_live_statuses(run_dir, _WORKER, WorkerStatus)
+    started = {worker.job for worker in workers}
+    for stack in _read_live_statuses(run_dir, "up", UpStatus):
+        for service in stack.services:
+            if service["name"].startswith(f"{_WORKER}-"):
+                status = load_status(run_dir, service["name"], WorkerStatus)
+                if status is None or not status.job:
+                    return {}  # A file that `up` is still loading may hold any of the jobs.
+                started.add(status.job)
+
+    warnings = {}
+    for worker in workers:
+        for notice in worker.notices:
+            if notice["kind"] == STOPPED_JOB and notice["name"] not in started:
+                warnings[notice["name"]] = notice["text"]
+    return warnings
 
 
 def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:

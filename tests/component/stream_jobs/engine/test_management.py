@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pyarrow as pa
 import pytest
@@ -12,6 +14,9 @@ import pytest
 import lake as public
 from edgewater.cli.main import main
 from edgewater.errors import FencedError, RejectError, StopError
+from edgewater.status.jobs import WorkerStatus
+from edgewater.status.services import UpStatus
+from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.derived.dropping import drop_table
@@ -24,6 +29,7 @@ from stream_jobs.engine.management import delete_job, rename_job
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.state_store import SCHEMA
+from stream_jobs.worker.reporting.stopped_jobs import StoppedJobWatch
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
@@ -249,6 +255,28 @@ class TestCommands:
         lake.write({"readings": readings(1, seq=2)})
         sums = json.loads(self.run("jobs", "list", "--json").splitlines()[-1])
         assert (sums["table"], sums["job"], sums["is_behind"], sums["horizon_us"]) == ("sums", "plant", True, None)
+
+    def test_list_says_stopped_until_a_job_has_a_process(self, lake: Commits, tmp_path: Path) -> None:
+        register_job(lake, add_step(build_job("other", own_sums=HOURLY), "totals", keyed=True))
+        log: Any = SimpleNamespace(has_members=lambda _: False, close=lambda: None)
+        watch = StoppedJobWatch(lambda: {"other": "other"}, "", lambda: log)
+        watch.check()
+        run_dir = tmp_path / "run"
+        run_dir.mkdir()
+        StatusFile(run_dir, "worker").write(WorkerStatus(job="readings", notices=watch.notices))
+
+        printed = " ".join(self.run("jobs", "list").split())
+        assert "other totals keyed stopped" in printed
+        assert "job other is stopped, because no process runs its Python steps" in printed
+        tables = map(json.loads, self.run("jobs", "list", "--json").splitlines())
+        assert [table["table"] for table in tables if table["is_stopped"]] == ["totals"]
+
+        StatusFile(run_dir, "up").write(UpStatus(services=[{"name": "worker-file", "pid": 0, "restarts": 0}]))
+        assert "stopped" not in self.run("jobs", "list")  # The file is still loading.
+        StatusFile(run_dir, "worker-file").write(WorkerStatus(job="plant"))
+        assert "stopped" in self.run("jobs", "list")
+        StatusFile(run_dir, "worker-other").write(WorkerStatus(job="other"))
+        assert "stopped" not in self.run("jobs", "list")
 
     def test_log_shows_the_progress_of_a_table_without_an_offset(self, lake: Commits) -> None:
         printed = self.run("lake", "log")
