@@ -69,7 +69,7 @@ class TestSettings:
             1, "option --spool-bytes-max is 1000; the least allowed is 8388608"
         )
         mistake(tmp_path, "log", "run", "--port", "http").says(1, "option --port is 'http'; use a whole number")
-        mistake(tmp_path, "console", "--port", "70000").says(2, "is 70000; use a number from 0 to 65535")
+        mistake(tmp_path, "console", "--port", "70000", debug=False).says(2, "is 70000; use a number from 0 to 65535")
         mistake(tmp_path, "agent", "run", "--spool-policy", "drop").says(
             1, "option --spool-policy is 'drop'; use one of reject, drop-oldest, drop-lowest-priority"
         )
