@@ -161,7 +161,7 @@ def _build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--quick", action="store_true", help="run the tests that need only Python")
     parser.add_argument("--ci", action="store_true", help="run the other tests that are not marked `extended`")
     # Most parts wait for processes much of the time.
-    parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="parts that run at the same time")
+    parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 2, help="parts that run at the same time")
     parser.add_argument("--shard", type=_parse_shard, default=(1, 1), metavar="K/N", help="run one of N shares")
     parser.add_argument("--list", action="store_true", help="print the names of the parts instead of running them")
     parser.add_argument("--save-times", action="store_true", help="order later runs by the times of the last one")
