@@ -35,7 +35,7 @@ from stream_jobs.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.mappings.formats.parsers import FORMATS
 
 from .config_keys import ENTRIES_MAX, KEYS, apply_check, check_keys, format_unknown
-from .key_checks import describe_changed_keys, find_useless_entries, find_useless_keys
+from .key_checks import describe_changed_keys, find_misspelled_ranges, find_useless_entries, find_useless_keys
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
 from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source
@@ -183,7 +183,9 @@ def _remove_useless_keys(table: TomlTable, preset: str, rules: tuple[MappingRule
     reasons = find_useless_keys(table.values, preset, rules)
     warnings = [f"`{key}` has no effect, because {reason} ({table.location(key)})" for key, reason in reasons.items()]
     table.values = {key: value for key, value in table.values.items() if key not in reasons}
-    warnings += [f"{text} ({table.location(key)})" for key, text in find_useless_entries(table.values)]
+
+    for key, text in (*find_useless_entries(table.values), *find_misspelled_ranges(table.values)):
+        warnings.append(f"{text} ({table.location(key)})")
     return tuple(warnings)
 
 

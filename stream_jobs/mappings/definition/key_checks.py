@@ -5,6 +5,7 @@ Neither is an error, because a settings file that once ran must keep running.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Map
 from typing import Any
@@ -13,10 +14,12 @@ from edgewater.errors import quote_value
 
 from .rules import MappingRule
 
-__all__ = ["describe_changed_keys", "find_useless_entries", "find_useless_keys"]
+__all__ = ["describe_changed_keys", "find_misspelled_ranges", "find_useless_entries", "find_useless_keys"]
 
 _FORMAT_KEYS = ("time", "time_format", "value", "items")
 _READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset")
+_TEMPLATE_KEYS = ("device", "reading", "prefix", "time")
+_DASHED_LEVELS = re.compile(r"\{(-?\d{1,3})-(\d{1,3})\}")
 _FLAT_PRESETS = ("senml", "telegraf")
 """The presets whose values never have nested messages."""
 _VALUE_PLACES = {
@@ -70,6 +73,15 @@ def find_useless_entries(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
         for entry in values.get(key, ()):
             if entry in ignored:
                 yield key, f"{quote_value(entry)} in `{key}` has no effect, because `ignore` drops that field"
+
+
+def find_misspelled_ranges(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the key and a description for each `{1-2}` in a template, which has always meant `{1}`."""
+    for key in _TEMPLATE_KEYS:
+        for match in _DASHED_LEVELS.finditer(str(values.get(key, ""))):
+            first, last = match.groups()
+            advice = f"write {{{first}:{int(last) + 1}}} for the levels up to {last}"
+            yield key, f"{match[0]} in `{key}` is only level {first} of the topic; {advice}"
 
 
 def _has_envelope(rules: Sequence[MappingRule]) -> bool:

@@ -130,6 +130,12 @@ def test_upgrade_note_names_the_keys_that_do_more_than_before(lines, keys):
     assert make_decoder(lines).mapping.upgrade_note.partition(" drop")[0] == keys
 
 
+def test_range_of_levels_with_a_dash_is_a_warning_that_names_the_right_form():
+    (warning,) = make_decoder('topic = "plant/+/+"\ndevice = "{1-2}"').mapping.warnings
+    assert warning.startswith("{1-2} in `device` is only level 1 of the topic; write {1:3}")
+    assert make_decoder('topic = "plant/+/+"\ndevice = "{1}-{2}-{1:-1}"').mapping.warnings == ()
+
+
 def test_check_names_useless_keys_and_entries_that_match_nothing(tmp_path, capsys):
     config = tmp_path / "m.toml"
     config.write_text(
