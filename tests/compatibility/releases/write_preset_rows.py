@@ -2,7 +2,8 @@
 
     python -P write_preset_rows.py > RELEASE/preset_rows.jsonl
 
-Each case has keys in the spellings that had an effect in release 7dff7b80.
+Each case has keys in the spellings that had an effect in release 7dff7b80. The script imports internal modules, so
+for a release before 0.5, use its version in a9dbad88.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from stream_jobs.mappings.config import parse_mappings
-from stream_jobs.mappings.decode import MessageDecoder
+from stream_jobs.mappings.decoding.decode import MessageDecoder
+from stream_jobs.mappings.definition.config import parse_mappings
 
 RECEIVED_US = 1_790_000_000_000_000
 AT = "2026-01-02T03:04:05Z"

@@ -136,13 +136,14 @@ function StackOverview({ overview, isOffline }) {
   const outOfLimits = hasData ? fleet.data?.out_of_limits : 0;
   const hasEnded = !isRunning(overview) && !["starting", "stopping"].includes(overview.state);
   const mqttUrl = overview.places.find(({ name }) => name === "MQTT")?.place ?? "";
+  const showsDelays = isLimited || !overview.needs.length;
   return html`
     <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview, outOfLimits)}>
       ${summarize(overview, troubled.count, outOfLimits)}
     <//>
     ${hasEnded && html`<section id="start"><${StackCommand} text="edgewater up" /></section>`}
     ${!isLimited && isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
-    ${(isLimited || !overview.needs.length) && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
+    ${showsDelays && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
     <${OpenAlarms} overview=${overview} />
     <${NeedsAttention} problems=${overview.needs} alarms=${overview.open_alarms} troubled=${troubled} />
     <${Notices} id="warnings" title="Warnings" level="warn" notices=${overview.warnings} />

@@ -263,7 +263,7 @@ def test_each_customer_gets_their_own_data(server: Server, path: str, query: str
     ("function", "path", "query"),
     [
         ("access.visible_devices.VisibleDevices.select", "/api/devices", ""),
-        ("device_history.query_series", "/api/series", "device=oak-1"),
+        ("devices.device_history.query_series", "/api/series", "device=oak-1"),
         ("dashboards.panels._PanelReader._read_values", "/api/dashboard-data", "id=Plain&rows=7"),
         ("dashboards.panels._PanelReader.read", "/api/dashboard-data", "id=Plain&rows=8&panels=0"),
     ],
