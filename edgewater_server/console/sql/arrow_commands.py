@@ -100,7 +100,7 @@ def choose_limits(command: messages.Command, cancel: Event) -> QueryLimits:
     if not isinstance(command, messages.Query):
         return limits
     if command.timeout_s is not None and command.timeout_s < query_api.TIMEOUT_S:
-        limits = replace(limits, timeout_s=command.timeout_s, timeout_option="--timeout-s, timeout_s=")
+        limits = replace(limits, timeout_s=command.timeout_s, timeout_option="")
     if command.memory_bytes is not None and command.memory_bytes < query_api.MEMORY_BYTES:
         limits = replace(limits, memory_bytes=command.memory_bytes, memory_option="")
     return limits
