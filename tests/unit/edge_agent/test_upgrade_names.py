@@ -18,13 +18,14 @@ PRINT_FORMATS = """
 import edge_agent.agent, edge_agent.deployments.agent_upgrades
 from edge_agent.deployments.state import STATE_FORMAT
 from edge_agent.spool_file import VERSION
+from tests.support.wait import DEADLINE_S
 print([VERSION, STATE_FORMAT])
 """
 
 
 def run_python(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-P", *arguments]
-    return subprocess.run(command, input="", capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(command, input="", capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
 
 def test_check_of_a_new_version_prints_its_two_formats() -> None:
