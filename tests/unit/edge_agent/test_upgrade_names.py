@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import ROOT
+from tests.support.wait import DEADLINE_S
 
 PRINT_FORMATS = """
 import edge_agent.agent, edge_agent.deployments.agent_upgrades
 from edge_agent.deployments.state import STATE_FORMAT
 from edge_agent.spool_file import VERSION
-from tests.support.wait import DEADLINE_S
 print([VERSION, STATE_FORMAT])
 """
 
