@@ -12,7 +12,14 @@ from typing import Any
 project = "Edgewater"
 root_doc = "docs/index"
 extensions = ["myst_parser"]
-include_patterns = ["docs/**", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "benchmarks/README.md"]
+include_patterns = [
+    "docs/**",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "THIRD_PARTY_NOTICES.md",
+    "benchmarks/README.md",
+]
 exclude_patterns = [".*", "build", "dist", "tests"]
 myst_heading_anchors = 4
 highlight_language = "text"
