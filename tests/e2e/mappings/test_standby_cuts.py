@@ -12,7 +12,15 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.mappings.test_mapping import status
-from tests.e2e.mappings.test_standby import HOOK, NUMBERS, TOKEN, count_values, request, wait_for_roles
+from tests.e2e.mappings.test_standby import (
+    HOOK,
+    NUMBERS,
+    TOKEN,
+    count_values,
+    request,
+    wait_for_roles,
+    wait_until_undecided,
+)
 from tests.support.processes import Product
 from tests.support.services.cluster_network import ClusterNetwork, Direction, cluster_network, enter_network
 from tests.support.services.mqtt_client import MqttClient
@@ -104,13 +112,17 @@ def test_owner_that_is_cut_off_hands_over_without_a_loss_or_a_false_alarm(tmp_pa
                 network, left, network.kafka.port, Direction.TO_SERVER, second, numbers="alone", hook="alone"
             )
             until(lambda: status(first)["mqtt"] == "disconnected", what="the earlier owner to disconnect")
+            # The lease can outlast Kafka's session by a heartbeat. Until it ends, a request is admitted and kept.
+            wait_until_undecided(first)
             with enter_network(left):
                 assert request(first, "POST", "/pump/flow", b"-1") == 503
             in_flight = status(first)["mappings"][0]["unacknowledged"]
             network.heal(left)
             wait_for_roles(first, numbers="standby", hook="standby")
 
-        until(lambda: set(read_values()) == set(sent) and not status(first)["in_flight_records"], what="all values")
+        until(lambda: not status(first)["in_flight_records"], what="the earlier owner to append what it held")
+        until(lambda: set(read_values()) >= set(sent), what="all values")
+        assert set(read_values()) == set(sent), "the refused request must not be stored"
         repeated = read_values().total() - len(sent)
         print(f"{repeated} of {len(sent)} messages were repeated")
         assert repeated <= in_flight + 4, "each cut of the broker may catch one round of two messages"
