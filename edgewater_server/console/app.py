@@ -4,14 +4,7 @@
     GET  /settings.js           the settings that the pages need before they draw anything
     GET  /api/overview          current problems, delays and throughput
     GET  /api/live              the overview as a stream of server-sent events
-    GET  /api/devices           the device list; ?q= &state= &rows= &sort= (name, site or id)
-    GET  /api/values            the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
-    GET  /api/device            one device; ?id=
     GET  /api/tracebacks        the tracebacks of one device's functions, fetched from the device; ?id=
-    GET  /api/newest            the newest pictures, arrays and other bytes of one device; ?id=
-    GET  /api/series            chart data; ?device= &from= &to= (Unix seconds) &points= &name=
-    GET  /api/columns           the same for the numeric columns of a device's streams; ?device= &from= &to= &points=
-    GET  /api/kinds             a device's counters as their use, and its states as steps; ?device= &from= &to=
     GET  /api/alarms            open alarms, those of the last 30 days, the rules, and the receivers that fail;
                                 with ?device= only that device's, and with ?from= those since that time
     GET  /api/calls             the gateway's latest calls, and the devices that serve each function
@@ -38,7 +31,7 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
 
-The routes of dashboards are listed in `dashboards/routes.py`. `access/routes.py` says who may use each route.
+`devices/routes.py` and `dashboards/routes.py` list further routes. `access/routes.py` says who may use each one.
 
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
@@ -62,11 +55,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError, quote_value
+from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
 from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
 from edgewater_server.console.access.security_middleware import SecurityMiddleware
-from edgewater_server.console.devices.device_list import DeviceListCache, DeviceSearchResult
+from edgewater_server.console.devices.device_list import DeviceListCache
 from edgewater_server.console.imports.import_api import ImportManager
 from edgewater_server.console.monitoring.monitoring_api import build_monitoring_routes
 from edgewater_server.console.monitoring.overview import list_jobs
@@ -81,7 +74,9 @@ from .access.routes import LIMITED_PAGES
 from .access.visible_devices import VisibleDevices
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
+from .devices.routes import DeviceHandler, DeviceRequest, DeviceRoutes, UnknownDeviceError
 from .pages import ASSETS_PREFIX, PAGES, ConsolePages
+from .query_params import get_number_param
 
 if TYPE_CHECKING:
     from edgewater_server.console.devices.readings_download import ReadingDownloads
@@ -92,7 +87,6 @@ if TYPE_CHECKING:
 __all__ = ["ConsoleApp"]
 
 BODY_BYTES_MAX = 1_000_000
-DEVICES_SHOWN = 100
 ALARMS_SHOWN_S = 30 * 86_400
 _CHUNK_CHARACTERS = 1 << 16
 
@@ -119,14 +113,11 @@ class ConsoleApp:
             Route("/settings.js", self._get_page_settings),
             Route("/api/overview", self._get_overview),
             Route("/api/live", self._stream_overview),
-            Route("/api/devices", self._get_devices),
-            Route("/api/values", self._get_values),
-            Route("/api/device", self._get_device),
+            *(
+                Route(path, partial(self._serve_device_request, handler))
+                for path, handler in DeviceRoutes(watch, self._devices, self.get_snapshot).handlers.items()
+            ),
             Route("/api/tracebacks", self._get_tracebacks),
-            Route("/api/newest", self._get_newest_values),
-            Route("/api/series", self._get_series),
-            Route("/api/columns", self._get_stream_columns),
-            Route("/api/kinds", self._get_counters_and_states),
             Route("/api/alarms", self._get_alarms),
             *(
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
@@ -199,9 +190,6 @@ class ConsoleApp:
         except RejectError:  # A browser that cannot tell its zone reports Etc/Unknown, and shows UTC.
             return "UTC"
 
-    def _get_page_snapshot(self, request: Request) -> InternalSnapshot:
-        return self.get_snapshot().with_timezone(self._choose_timezone(request))
-
     async def _get_page(self, name: str, _: Request) -> Response:
         return HTMLResponse(self._pages.build_page(name))
 
@@ -254,108 +242,19 @@ class ConsoleApp:
         # Without this header, nginx holds the events back until its buffer is full.
         return StreamingResponse(events(), media_type="text/event-stream", headers={"x-accel-buffering": "no"})
 
-    def _search_devices(self, request: Request) -> DeviceSearchResult:
+    def _serve_device_request(self, handler: DeviceHandler, request: Request) -> Response:
         params = request.query_params
-        rows = int(_get_number_param(request, "rows", DEVICES_SHOWN))
-        return self._devices.search(
-            params.get("q", ""), params.get("state", ""), rows, params.get("sort", ""), request.scope["visible"]
-        )
-
-    def _get_devices(self, request: Request) -> Response:
-        return JSONResponse(self._search_devices(request))
-
-    def _get_values(self, request: Request) -> Response:
-        from edgewater_server.console.devices.latest_values import query_latest_readings, query_latest_values
-
-        devices = [device for device in self._search_devices(request)["devices"] if device["readings"]]
-        only_names = {device["device"]: device["readings"] for device in devices if "more_readings" in device}
-        query = query_latest_readings if "times" in request.query_params else query_latest_values
-        names = [device["device"] for device in devices]
-        return JSONResponse(query(self.get_snapshot(), names, only_names) if names else {})
-
-    def _get_device(self, request: Request) -> Response:
-        from edgewater_server.console.devices.device_history import query_last_values
-
-        name = request.query_params.get("id", "")
-        device = self._devices.get_device(name, request.scope["visible"])
-        if device is None:
-            return _build_unknown_device_response(name)
-
-        values = query_last_values(self.get_snapshot(), name) if device["readings"] else []
-        if request.scope["visible"] is not None:
-            return JSONResponse({**device, "heard": None, "functions": [], "values": values})
-
-        document = self._poller.get_status()
-        live_status = [item for item in document["devices"]["devices"] if item["device"] == name] if document else []
-        functions = [item for item in document["functions"] if item["device"] == name] if document else []
-        stats = live_status[0] if live_status else self._devices.get_stats(name)
-        return JSONResponse({**device, "heard": stats, "functions": functions, "values": values})
+        timezone = self._choose_timezone(request)
+        try:
+            document = handler(DeviceRequest(params, params.getlist("name"), request.scope["visible"], timezone))
+        except UnknownDeviceError as error:
+            return JSONResponse({"error": str(error)}, 404)
+        return JSONResponse(document)
 
     def _get_tracebacks(self, request: Request) -> Response:
         from edgewater_server.console.devices.device_tracebacks import fetch_tracebacks
 
         return _encode_response(fetch_tracebacks(self._poller.directory, request.query_params.get("id", "")))
-
-    def _get_newest_values(self, request: Request) -> Response:
-        from edgewater_server.console.sql.large_values import query_newest_values
-
-        name = request.query_params.get("id", "")
-        if _is_hidden(request, name):
-            return _build_unknown_device_response(name)
-
-        snapshot = self.get_snapshot()
-        values = query_newest_values(snapshot, name)
-        if request.scope["visible"] is not None:
-            # A row of a job's table can hold the data of many devices.
-            derived = {entry.name for entry in snapshot.catalog}
-            values = [value for value in values if value["table"] not in derived]
-        return JSONResponse(values)
-
-    def _get_series(self, request: Request) -> Response:
-        from edgewater_server.console.devices.device_history import POINTS_MAX, query_series
-
-        params = request.query_params
-        if _is_hidden(request, params.get("device", "")):
-            return _build_unknown_device_response(params.get("device", ""))
-
-        start_s, end_s = _get_number_param(request, "from"), _get_number_param(request, "to")
-        points = int(_get_number_param(request, "points", POINTS_MAX))
-        chart = query_series(
-            self._get_page_snapshot(request), params.get("device", ""), start_s, end_s, points, params.getlist("name")
-        )
-        units = self._devices.get_units(params.get("device", ""))
-        return JSONResponse({**chart, "units": units} if units else chart)
-
-    def _get_stream_columns(self, request: Request) -> Response:
-        from edgewater_server.console.devices.device_history import POINTS_MAX
-        from edgewater_server.console.devices.stream_columns import list_streams, query_stream_columns
-
-        name = request.query_params.get("device", "")
-        span = _get_number_param(request, "from"), _get_number_param(request, "to")
-        points = int(_get_number_param(request, "points", POINTS_MAX))
-        device = self._devices.get_device(name, request.scope["visible"])
-        if device is None:
-            return _build_unknown_device_response(name)
-
-        snapshot = self._get_page_snapshot(request)
-        streams = list_streams(snapshot, device["readings"])
-        return JSONResponse(query_stream_columns(snapshot, name, streams, device.get("register", {}), span, points))
-
-    def _get_counters_and_states(self, request: Request) -> Response:
-        from edgewater_server.console.devices.stream_columns import list_streams
-
-        from .reading_kinds.device_page import query_counters_and_states
-
-        name = request.query_params.get("device", "")
-        span = _get_number_param(request, "from"), _get_number_param(request, "to")
-        device = self._devices.get_device(name, request.scope["visible"])
-        if device is None:
-            return _build_unknown_device_response(name)
-
-        snapshot = self._get_page_snapshot(request)
-        streams = list_streams(snapshot, device["readings"])
-        registered = device.get("register", {})
-        return JSONResponse(query_counters_and_states(snapshot, name, streams, registered, span, time.time()))
 
     def _get_alarms(self, request: Request) -> Response:
         from edgewater_server.alarms.table import LISTED_MAX, list_alarms
@@ -367,7 +266,7 @@ class ConsoleApp:
         is_alive = bool(services.select_alive(AlarmsStatus))
 
         now_s = time.time()
-        since_s = min(max(_get_number_param(request, "from", now_s - ALARMS_SHOWN_S), 0), now_s)
+        since_s = min(max(get_number_param(request.query_params, "from", now_s - ALARMS_SHOWN_S), 0), now_s)
         since = datetime.fromtimestamp(since_s, UTC)
         device = request.query_params.get("device")
         if request.scope["visible"] is None:
@@ -460,7 +359,7 @@ class ConsoleApp:
         return ReadingDownloads()
 
     def _get_download(self, request: Request) -> Response:
-        snapshot = self._get_page_snapshot(request)
+        snapshot = self.get_snapshot().with_timezone(self._choose_timezone(request))
         with self._lock:
             downloads = self._downloads
 
@@ -497,15 +396,6 @@ class ConsoleApp:
         return JSONResponse({})
 
 
-def _is_hidden(request: Request, device: str) -> bool:
-    visible = request.scope["visible"]
-    return visible is not None and device not in visible
-
-
-def _build_unknown_device_response(name: str) -> Response:
-    return JSONResponse({"error": f"no device called {quote_value(name)} has ever sent data"}, 404)
-
-
 def _encode_response(document: object) -> Response:
     """Return a JSON response for a document with structs or datetimes, which `JSONResponse` cannot encode."""
     return Response(msgspec.json.encode(document), media_type="application/json")
@@ -515,19 +405,6 @@ def _read_chunks(file: IO[AnyStr]) -> Iterator[AnyStr]:
     with file:
         while chunk := file.read(_CHUNK_CHARACTERS):
             yield chunk
-
-
-def _get_number_param(request: Request, name: str, default: float | None = None) -> float:
-    text = request.query_params.get(name)
-    if text is None and default is not None:
-        return default
-    try:
-        number = float(text or "")
-    except ValueError:
-        number = float("nan")
-    if not abs(number) < 1e15:
-        raise RejectError(f"{name}={quote_value(text or '')} is not a number")
-    return number
 
 
 async def _read_body(request: Request) -> bytes:

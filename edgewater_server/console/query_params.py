@@ -1,0 +1,24 @@
+"""Read the parameters in a request's query string."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from edgewater.errors import RejectError, quote_value
+
+__all__ = ["get_number_param"]
+
+
+def get_number_param(params: Mapping[str, str], name: str, default: float | None = None) -> float:
+    """Return a parameter as a number. Raise RejectError if it is not one, or is missing and has no default."""
+    text = params.get(name)
+    if text is None and default is not None:
+        return default
+
+    try:
+        number = float(text or "")
+    except ValueError:
+        number = float("nan")
+    if not abs(number) < 1e15:
+        raise RejectError(f"{name}={quote_value(text or '')} is not a number")
+    return number
