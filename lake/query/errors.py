@@ -90,7 +90,7 @@ def explain_query_error(
     elif reason.startswith("Permission Error"):
         text = "a query reads the lake's tables and nothing else: " + reason.removeprefix("Permission Error: ")
     elif is_out_of_memory(reason):
-        text = _explain_out_of_memory(reason, memory_option or "--memory, memory_bytes=")
+        text = _explain_out_of_memory(reason, memory_option or "`edgewater query --memory`, or memory_bytes= in Python")
     else:
         text = "the query failed: " + _explain_failure(reason, sql, relations, names)
     return "\n".join(escape_text(line.expandtabs(2)) for line in text.splitlines())
