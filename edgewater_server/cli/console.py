@@ -8,7 +8,7 @@ import os
 import sys
 from pathlib import Path
 
-from edgewater.errors import SettingsError, StopError
+from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.display import load_timezone
 from edgewater.settings.loading import add_options, flags_from, load_settings
@@ -193,7 +193,9 @@ def _manage_user(arguments: argparse.Namespace) -> int:
     if arguments.what == "limit":
         if arguments.devices is None or arguments.role == "editor":
             raise SettingsError(f"name the devices of a viewer: edgewater console limit {name} --devices site=oak")
-        print(_describe_user(name, set_limit(arguments.dir, name, arguments.devices)))
+        user = set_limit(arguments.dir, name, arguments.devices)
+        print(_describe_user(name, user))
+        _warn_of_empty_limit(arguments.dir, user)
         return 0
 
     make_folder(arguments.dir)
@@ -202,7 +204,25 @@ def _manage_user(arguments: argparse.Namespace) -> int:
         arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""), arguments.devices
     )
     print(f"{_describe_user(name, user)}, and can sign in with the new password")
+    _warn_of_empty_limit(arguments.dir, user)
     return 0
+
+
+def _warn_of_empty_limit(directory: Path, user: ConsoleUser) -> None:
+    """Warn of a selector that may be misspelled. An account may also be made before its devices exist."""
+    if user.limit is None:
+        return
+    from edgewater_server.console.access.visible_devices import VisibleDevices
+    from edgewater_server.status.reader import open_stack_lake
+
+    try:
+        with open_stack_lake(directory) as lake:
+            devices = VisibleDevices(lake.snapshot).select(user.limit)
+    except EdgewaterError as error:
+        print(f"warning: it is unknown whether {user.limit} matches a device: {error}", file=sys.stderr)
+        return
+    if not devices:
+        print(f"warning: {user.limit} matches no device yet; compare it with `edgewater devices`", file=sys.stderr)
 
 
 def _read_password(name: str) -> str:

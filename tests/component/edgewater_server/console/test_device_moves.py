@@ -1,7 +1,8 @@
-"""Warnings about changes of the registry that show a device's history to another customer."""
+"""Warnings about changes that show a device's history to another customer, or leave a customer without devices."""
 
 from __future__ import annotations
 
+import io
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.console.access.device_moves import describe_replacement
-from edgewater_server.console.access.users import LIMITED_FILE
+from edgewater_server.console.access.users import LIMITED_FILE, read_users
 from edgewater_server.console.write_api import apply_change
 from edgewater_server.password_files import hash_password
 from lake.commits import open_commits
@@ -51,6 +52,17 @@ def test_set_warns_only_if_a_customer_gains_history(directory: Path, capsys, cha
     assert main(["devices", "set", *change.split(), "--dir", str(directory)]) == 0
     for line, start in zip(capsys.readouterr().err.splitlines(), expected, strict=True):
         assert line.startswith(f"warning: {start}")
+
+
+@pytest.mark.parametrize("command", ["limit", "password"])
+@pytest.mark.parametrize(("selector", "warns"), [("site=oka", True), ("site=oak", False), ("all", False)])
+def test_limit_without_a_device_is_stored_with_a_warning(directory, capsys, monkeypatch, command, selector, warns):
+    monkeypatch.setattr("sys.stdin", io.StringIO("three unrelated words"))
+    assert main(["console", command, "elm", "--devices", selector, "--dir", str(directory)]) == 0
+
+    warning = "warning: site=oka matches no device yet; compare it with `edgewater devices`\n"
+    assert capsys.readouterr().err == (warning if warns else "")
+    assert str(read_users(directory)["elm"].limit or "all") == selector
 
 
 def test_import_warns_of_a_move(directory: Path, capsys) -> None:
