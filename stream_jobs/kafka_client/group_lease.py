@@ -18,7 +18,7 @@ from edgewater.errors import RetryError, StopError
 from .cluster_health import parse_group
 from .connecting import RECONNECT_BACKOFF_MAX_MS, create_client
 from .kafka_python import KafkaAdminClient, translating_errors
-from .membership import MemberSettings
+from .membership import HEARTBEATS_PER_SESSION, MemberSettings
 
 __all__ = ["GroupLease"]
 
@@ -28,7 +28,7 @@ _INTERVAL_S = 1.0
 
 
 class GroupLease:
-    """The lease lasts for a session timeout after the coordinator has last confirmed the assignment."""
+    """A lease that ends before the coordinator can expel a member whose heartbeats were on time until a cut."""
 
     def __init__(self, settings: MemberSettings) -> None:
         self._settings = settings
@@ -55,7 +55,10 @@ class GroupLease:
         self._stopping.set()
 
     def _extend(self, confirmed_at_s: float) -> None:
-        self._ends_at_s = max(self._ends_at_s, confirmed_at_s + self._settings.session_timeout_s)
+        # The session counts from the last heartbeat, which may be a whole interval older than the confirmation.
+        session_s = self._settings.session_timeout_s
+        heartbeat_at_s = confirmed_at_s - session_s / HEARTBEATS_PER_SESSION
+        self._ends_at_s = max(self._ends_at_s, heartbeat_at_s + session_s)
 
     def _run(self) -> None:
         settings = self._settings

@@ -46,7 +46,14 @@ from .kafka_python import (
 )
 from .kafka_python_internals import continue_join, request_rejoin
 
-__all__ = ["CLOSE_TIMEOUT_S", "AssignFunction", "Assignor", "GroupMembership", "MemberSettings"]
+__all__ = [
+    "CLOSE_TIMEOUT_S",
+    "HEARTBEATS_PER_SESSION",
+    "AssignFunction",
+    "Assignor",
+    "GroupMembership",
+    "MemberSettings",
+]
 
 _log = logging.getLogger(__name__)
 
@@ -57,7 +64,7 @@ _SPIN_CPU_S = 0.03
 _SPIN_BACKOFF_S = 1.0
 """The delay after a poll that used more CPU than _SPIN_CPU_S. kafka-python 3.0.12 spins while the log is frozen."""
 _RETRY_S = (0.1, 5.0)
-_HEARTBEATS_PER_SESSION = 4
+HEARTBEATS_PER_SESSION = 4
 
 AssignFunction = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
 """Maps each member's name and metadata to its assignment. It must give the same result on every member."""
@@ -213,7 +220,7 @@ class GroupMembership:
                 _AssignorAdapter(assignor, settings.topic, self._on_assigned) for assignor in self._assignors
             ],
             session_timeout_ms=session_ms,
-            heartbeat_interval_ms=session_ms // _HEARTBEATS_PER_SESSION,
+            heartbeat_interval_ms=session_ms // HEARTBEATS_PER_SESSION,
             max_poll_interval_ms=max(10 * session_ms, 60_000),
             reconnect_backoff_max_ms=RECONNECT_BACKOFF_MAX_MS,
             enable_auto_commit=False,

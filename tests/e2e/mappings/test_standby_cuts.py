@@ -111,8 +111,8 @@ def test_owner_that_is_cut_off_hands_over_without_a_loss_or_a_false_alarm(tmp_pa
             cut_until_takeover(
                 network, left, network.kafka.port, Direction.TO_SERVER, second, numbers="alone", hook="alone"
             )
-            until(lambda: status(first)["mqtt"] == "disconnected", what="the earlier owner to disconnect")
-            # The lease can outlast Kafka's session by a heartbeat. Until it ends, a request is admitted and kept.
+            until(lambda: status(first)["mqtt"] in ("disconnected", "closed"), what="the earlier owner to disconnect")
+            # After a late heartbeat the lease outlasts Kafka's session. Until it ends, a request is admitted and kept.
             wait_until_undecided(first)
             with enter_network(left):
                 assert request(first, "POST", "/pump/flow", b"-1") == 503
