@@ -19,7 +19,10 @@ COPY . /source
 RUN cd /source && /build/bin/hatchling build --target wheel --directory /dist
 
 FROM wheel AS agent-environment
-RUN /build/bin/pip --python /opt/edgewater/bin/python install --no-cache-dir --no-deps --no-index /dist/*.whl
+# The agent never imports the server's packages, so their bytecode would only take space.
+RUN /build/bin/pip --python /opt/edgewater/bin/python install --no-cache-dir --no-deps --no-index --no-compile /dist/*.whl \
+    && cd /opt/edgewater/lib/python3*/site-packages \
+    && python3 -m compileall -q "$PWD/edgewater" "$PWD/edge_agent"
 
 FROM ${BASE} AS runtime
 RUN groupadd --gid 10001 edgewater \
