@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NotRequired, TypedDict
 
 from edgewater.limits import SHARDS
-from edgewater.status.ingest import BridgeStatus
+from edgewater.status.ingest import BridgeStatus, SourceStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.kinds import get_service_kind
 from edgewater_server.status.device_stats import PresenceList, read_presence_list
@@ -56,6 +56,8 @@ class IngestStatus(TypedDict):
     """On a cluster, how long ago the workers reported `partitions`."""
     workers_age_s: NotRequired[float]
     """How long ago the default job's slowest worker reported. It is infinite while a partition has no worker."""
+    mqtt_connects: NotRequired[int]
+    """How often `bridges`, which include the mapping services, have connected to their brokers."""
 
 
 StatusSource = Callable[[bool], IngestStatus]
@@ -82,7 +84,12 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
-    return _adapt_to_bridges(_adapt_to_cluster(status, stack), stack)
+    status = _adapt_to_bridges(_adapt_to_cluster(status, stack), stack)
+
+    needed = {bridge["name"] for bridge in status["bridges"]}
+    sources = [source for name, source in stack.select(SourceStatus).items() if name in needed]
+    status["mqtt_connects"] = sum(source.mqtt_connects for source in sources)
+    return status
 
 
 def _adapt_to_bridges(status: IngestStatus, stack: StackObservation) -> IngestStatus:

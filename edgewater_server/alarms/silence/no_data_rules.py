@@ -58,6 +58,8 @@ __all__ = ["NoDataEvaluator", "Sightings", "SteadyTime", "begin_silence", "get_s
 _PRECISION_S = 0.001
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
+_UNOBSERVED_MAX_S = 5.0
+"""A reconnection between two evaluations that are further apart counts as an outage."""
 
 
 class SteadyTime(NamedTuple):
@@ -90,6 +92,9 @@ class _Listening(msgspec.Struct):
     """Identifies the processes that receive the messages. One that was restarted may have missed some."""
     recovered_s: dict[tuple[str, str], float] = {}
     """The steady time at which a silent site was seen again, by rule name and site."""
+    mqtt_connects: int | None = None
+    checked_s: float = 0.0
+    """The steady time of the status that had `mqtt_connects`."""
 
 
 class _Watches:
@@ -254,9 +259,26 @@ class NoDataEvaluator:
 
     def _update_listening(self, document: IngestStatus, *, is_needed: bool) -> None:
         processes = None if list_disconnected_services(document) else identify_ingest_processes(document)
-        if processes != (self._listening and self._listening.processes):
-            self._listening = None if processes is None else _Listening(self._convert(document["at"]), processes)
+        now = self._convert(document["at"])
+        connects = document.get("mqtt_connects")
+        if processes != (self._listening and self._listening.processes) or self._has_missed_outage(connects, now):
+            self._listening = None if processes is None else _Listening(now, processes)
             self.is_changed |= is_needed
+
+        if self._listening is not None:
+            self.is_changed |= is_needed and connects != self._listening.mqtt_connects
+            self._listening.mqtt_connects = connects
+            self._listening.checked_s = now.steady_s
+
+    def _has_missed_outage(self, connects: int | None, now: SteadyTime) -> bool:
+        """Return True if a broker was lost and regained while this service was stopped, or waited for the lake.
+
+        A reconnection that is known to be brief does not count, because an hourly one would disable `silent = "2h"`.
+        """
+        listening = self._listening
+        if listening is None or listening.mqtt_connects in (None, connects):
+            return False
+        return now.steady_s - listening.checked_s > _UNOBSERVED_MAX_S
 
     def _find_end(
         self,

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from edgewater.protocol.health_reports import make_report
+from edgewater.system.clock import ManualClock
+from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.silence import ingest_status
 from edgewater_server.alarms.silence.ingest_status import (
     IngestStatus,
     identify_ingest_processes,
     list_disconnected_services,
 )
+from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.report import build_status_report
 from stream_jobs.presence.expectations import Expectations
@@ -178,6 +183,40 @@ def test_timeouts_of_silence_restart_when_shards_move_between_running_bridges(cl
     first.fields, second.fields = second.fields, first.fields
     cluster.run(2)
     assert identify_ingest_processes(read_for_alarms(reader)) != before
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+@pytest.mark.parametrize(
+    ("reconnecting", "unobserved_s", "is_outage"),
+    [("bridge", 40, True), ("mapping", 40, True), ("bridge", 2, False), (None, 40, False)],
+)
+def test_timeouts_of_silence_restart_after_an_outage_between_two_evaluations(
+    cluster: FakeCluster, reconnecting: str | None, unobserved_s: int, is_outage: bool, is_reloaded: bool
+) -> None:
+    services = {"bridge": cluster.start("bridge", **BRIDGE), "mapping": cluster.start("mapping", **MAPPING)}
+    reader = cluster.add_reader()
+    rule = AlarmRule(name="offline", kind=RuleKind.NO_DATA, to=(), silent_s=30)
+    evaluator = NoDataEvaluator(defaultdict(dict), Timeline(ManualClock(0)))
+
+    def find_silent_after(seconds: int) -> list[str]:
+        cluster.run(seconds - 1)
+        services["bridge"].list_devices([last_seen])
+        services["mapping"].list_devices([])
+        cluster.run(1)
+        return [alarm.device for alarm in evaluator.evaluate(read_for_alarms(reader), [rule], lambda _: {})]
+
+    last_seen = seen_now(services["bridge"])
+    assert find_silent_after(1) == find_silent_after(20) == []
+
+    if reconnecting:
+        services[reconnecting].fields = services[reconnecting].fields | {"mqtt_connects": 2}
+    if is_reloaded:
+        stored = defaultdict(dict, {("silence", "listening"): evaluator.take_changes()["silence"]})
+        evaluator = NoDataEvaluator(stored, Timeline(ManualClock(0)))
+    find_silent_after(unobserved_s)
+
+    assert find_silent_after(20) == ([] if is_outage else ["pump"])
+    assert find_silent_after(20) == ["pump"]
 
 
 def test_alarms_learn_how_old_the_offsets_of_a_killed_worker_are(cluster: FakeCluster) -> None:
