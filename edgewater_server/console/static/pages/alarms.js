@@ -70,7 +70,7 @@ function alarmLink({ device, site, state, severity, rule, text }) {
 const ALL_COLUMNS = [
   { heading: "No.", isShort: true, cell: (alarm) => alarm.alarm },
   { heading: "Alarm", slot: "top-left", cell: alarmLink },
-  { heading: "Site", cell: (alarm) => safeText(alarm.site) },
+  { heading: "Site", cell: (alarm) => html`<div class="site-name">${safeText(alarm.site)}</div>` },
   { heading: "Since", slot: "top-right", isShort: true, cell: (alarm) => moment(parseTime(alarm.since)) },
   {
     heading: "Notified",
