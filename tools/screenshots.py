@@ -30,7 +30,7 @@ def list_pictures(dashboard: str) -> dict[str, tuple[str, str, int]]:
     return {
         "dashboard": (f"dashboard.html?id={dashboard}", "above 220", 900),
         "overview": ("?", "Bakery", 660),
-        "devices": ("devices.html?", "Oven 3", 350),
+        "devices": ("devices.html?", "Oven 3", 410),
         "device": ("device.html?id=oven-2", "temperature", 680),
         "alarms": ("alarms.html?", "too hot", 480),
         "jobs": ("jobs.html?", "batches", 480),
@@ -58,6 +58,7 @@ def main() -> None:
                         browser.until("document.body?.innerText.includes('Review it')")
                         browser.value("document.querySelector('form#ask').requestSubmit()")
                     browser.until(f"document.body?.innerText.includes({text!r})")
+                    browser.until("!document.querySelector('#board .content:empty')")
                     time.sleep(DRAWING_S)
                     browser.picture(FOLDER / f"{picture}.png")
         finally:
