@@ -28,11 +28,11 @@ QUERY = "SELECT ts, device, temperature, power\nFROM wide\nORDER BY ts DESC\nLIM
 def list_pictures(dashboard: str) -> dict[str, tuple[str, str, int]]:
     """Return the page of each picture, a text that shows that the page is complete, and the picture's height."""
     return {
-        "dashboard": (f"dashboard.html?id={dashboard}", "above 220", 900),
-        "overview": ("?", "Bakery", 660),
+        "dashboard": (f"dashboard.html?id={dashboard}", "alarm: too hot", 915),
+        "overview": ("?", "Bakery", 690),
         "devices": ("devices.html?", "Oven 3", 410),
         "device": ("device.html?id=oven-2", "temperature", 680),
-        "alarms": ("alarms.html?", "too hot", 480),
+        "alarms": ("alarms.html?", "too hot", 500),
         "jobs": ("jobs.html?", "batches", 480),
         "sql": (f"ask.html?{urlencode({'sql': QUERY})}", "6 rows", 680),
     }
@@ -58,7 +58,8 @@ def main() -> None:
                         browser.until("document.body?.innerText.includes('Review it')")
                         browser.value("document.querySelector('form#ask').requestSubmit()")
                     browser.until(f"document.body?.innerText.includes({text!r})")
-                    browser.until("!document.querySelector('#board .content:empty')")
+                    time.sleep(DRAWING_S)  # A page says that it is loading only after a delay.
+                    browser.until("!document.querySelector('#board .content:empty, .loading:not(:empty)')")
                     time.sleep(DRAWING_S)
                     browser.picture(FOLDER / f"{picture}.png")
         finally:

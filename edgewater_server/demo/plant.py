@@ -92,7 +92,7 @@ def _set_up(folder: Path, stack: Stack, console_url: str) -> str:
     )
     return (
         f"\n  dashboard  {console_url.rstrip('/')}/dashboard.html?id={dashboard_id}\n\n"
-        "The ovens have a day of simulated history. Oven 3 overheats at the start, which raises an alarm.\n\n"
+        "The ovens have a day of simulated history. Oven 3 overheats at the start, which raises two alarms.\n\n"
         f"The plant is made of these files in {folder}, which you can edit while it runs:\n{files}\n\n"
         f"In another terminal:\n{next_steps}\n\nCtrl-C ends"
     )

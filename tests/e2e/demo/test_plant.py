@@ -72,6 +72,8 @@ def check_meters_and_modes(folder):
     modes = {item["device"]: dict(item["history"]["durations"]) for item in panels["state"]["values"]}
     hours = {mode: seconds / 3600 for mode, seconds in modes["oven-1"].items()}
     assert hours == pytest.approx({"heating": 3.5, "baking": 11.5, "cooling": 9}, abs=0.1)
+    red_states = {item["device"]: item["alarm_states"] for item in panels["state"]["values"]}
+    assert red_states == {"oven-1": [], "oven-2": [], "oven-3": ["FAULT"]}
 
 
 def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edits(tmp_path) -> None:
@@ -84,9 +86,10 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         until(lambda: query(folder, history)[0]["rows"] == 3 * 3 * 1441, what="the history")
         assert query(folder, history)[0]["span"].days == 1
         alarms = folder / "alarms.jsonl"
-        until(lambda: alarms.exists() and alarms.read_text().endswith("\n"), what="the alarm")
-        alarm = json.loads(alarms.read_text().splitlines()[0])
-        assert (alarm["alarm"], alarm["device"], alarm["bound"]) == ("too hot", "oven-3", "220.0")
+        until(lambda: alarms.exists() and alarms.read_text().count("\n") >= 2, what="the alarms")
+        raised = {alarm["alarm"]: alarm for alarm in map(json.loads, alarms.read_text().splitlines())}
+        assert (raised["too hot"]["device"], raised["too hot"]["bound"]) == ("oven-3", "220.0")
+        assert raised["fault"]["device"] == "oven-3"
         # An oven bakes six times a day, with a mean of about 8 kW.
         until(lambda: query(folder, "FROM (SHOW TABLES) WHERE name = 'batches'"), what="the stateful step")
         until(lambda: list_devices(folder, "FROM batches GROUP BY ALL HAVING count(*) >= 5") == OVENS, what="batches")
@@ -97,7 +100,7 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         headings = re.findall(r"^(DEVICE|FUNCTION|JOB|alarms:|PROCESS) ", status, re.MULTILINE)
         assert headings == ["DEVICE", "FUNCTION", "JOB", "alarms:", "PROCESS"], status
         assert re.search(r"^bakery +working +\S+ +batches, energy$", status, re.MULTILINE), status
-        assert "alarms: 2 rules, 1 open" in status
+        assert "alarms: 3 rules, 2 open" in status
 
         function = folder / "oven.py"
         function.write_text(function.read_text().replace("    return values\n", '    return values | {"door": 1}\n'))
