@@ -22,7 +22,7 @@ FROM wheel AS agent-environment
 # The agent never imports the server's packages, so their bytecode would only take space.
 RUN /build/bin/pip --python /opt/edgewater/bin/python install --no-cache-dir --no-deps --no-index --no-compile /dist/*.whl \
     && cd /opt/edgewater/lib/python3*/site-packages \
-    && python3 -m compileall -q "$PWD/edgewater" "$PWD/edge_agent"
+    && python3 -P -m compileall -q "$PWD/edgewater" "$PWD/edge_agent"
 
 FROM ${BASE} AS runtime
 RUN groupadd --gid 10001 edgewater \
