@@ -70,7 +70,7 @@ class SteadyTime(NamedTuple):
 
 
 class Sightings(NamedTuple):
-    """What the status says about the devices at the time `at`."""
+    """The devices and their last-seen times, as the status reported them at the time `at`."""
 
     at: SteadyTime
     devices: Mapping[str, DevicePresence]
@@ -84,7 +84,7 @@ class Sightings(NamedTuple):
     """The steady time since which every message would have been noticed, or None during an outage."""
 
 
-class _Listening(msgspec.Struct):
+class _ListeningPeriod(msgspec.Struct):
     """The period in which every message would have been noticed."""
 
     since: SteadyTime
@@ -120,7 +120,9 @@ class NoDataEvaluator:
     def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline) -> None:
         self._timeline = timeline
         listening = stored["silence", "listening"].get("listening")
-        self._listening = msgspec.msgpack.decode(listening, type=prepare_type(_Listening | None)) if listening else None
+        self._listening = (
+            msgspec.msgpack.decode(listening, type=prepare_type(_ListeningPeriod | None)) if listening else None
+        )
         self._silent: dict[AlarmKey, Occurrence] = {}
         self._buses = SilentBuses()
         seen = stored["silence", "seen"].get("seen")
@@ -262,7 +264,7 @@ class NoDataEvaluator:
         now = self._convert(document["at"])
         connects = document.get("mqtt_connects")
         if processes != (self._listening and self._listening.processes) or self._has_missed_outage(connects, now):
-            self._listening = None if processes is None else _Listening(now, processes)
+            self._listening = None if processes is None else _ListeningPeriod(now, processes)
             self.is_changed |= is_needed
 
         if self._listening is not None:
