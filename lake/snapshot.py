@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from edgewater.errors import RejectError
 from lake.internal_snapshot import InternalSnapshot, Table
+from lake.snapshot_source import SnapshotSource
 
 if TYPE_CHECKING:
     from threading import Event
@@ -41,7 +43,7 @@ class Snapshot:
         [{'bar': 2.5}]
     """
 
-    def __init__(self, internal: InternalSnapshot) -> None:
+    def __init__(self, internal: SnapshotSource) -> None:
         self._internal = internal
 
     @property
@@ -69,7 +71,10 @@ class Snapshot:
         return self._internal.versions
 
     def files(self, table: str) -> list[str]:
-        """Return the locations of the Parquet files of `table`. Raise RejectError if there is no such table."""
+        """Return the locations of the Parquet files of `table`.
+
+        Raise RejectError if there is no such table, or if the lake is read through a console.
+        """
         return self._internal.files(table)
 
     def rows(self, table: str) -> int:
@@ -181,5 +186,8 @@ class Snapshot:
 
 
 def unwrap_snapshot(snapshot: Snapshot) -> InternalSnapshot:
-    """Return the snapshot behind a user's, for Edgewater's own code that is given a `Lake`."""
-    return snapshot._internal  # noqa: SLF001 - this function is the one way in
+    """Return the snapshot behind a user's, for Edgewater's own code that is given a local `Lake`."""
+    source = snapshot._internal  # noqa: SLF001 - this function is the one way in
+    if not isinstance(source, InternalSnapshot):
+        raise RejectError("this needs the lake's files, which a console does not serve; open the lake's directory")
+    return source

@@ -31,8 +31,8 @@ from lake.cli.shared_options import (
 )
 
 if TYPE_CHECKING:
-    from lake.internal_snapshot import InternalSnapshot
     from lake.query.engine import ResultStream
+    from lake.snapshot import Snapshot
 
 __all__ = ["add_query_command", "add_query_options"]
 
@@ -183,7 +183,7 @@ def _parse_memory_size(text: str) -> int:
 class _ResultWriter:
     """Writes a streamed query result in one of the output formats."""
 
-    def __init__(self, sql: str, answer: ResultStream, snapshot: InternalSnapshot, *, spreadsheet: bool) -> None:
+    def __init__(self, sql: str, answer: ResultStream, snapshot: Snapshot, *, spreadsheet: bool) -> None:
         self._sql = sql
         self._result = answer
         self._snapshot = snapshot

@@ -8,13 +8,13 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from edgewater.errors import StopError
 from lake.cli.shared_options import open_selected_commits
 
 if TYPE_CHECKING:
-    from lake.internal_snapshot import InternalSnapshot
+    from lake.snapshot import Snapshot
 
 __all__ = ["add_sign_in_options", "take_selected_snapshot"]
 
@@ -36,18 +36,19 @@ def add_sign_in_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def take_selected_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
+def take_selected_snapshot(arguments: argparse.Namespace) -> Snapshot:
     """Return the snapshot that `--dir` and `--at` select."""
     from lake.location import is_console_url
+    from lake.snapshot import Snapshot
 
     if is_console_url(arguments.dir or ""):
         return _take_remote_snapshot(arguments)
     if arguments.user or arguments.ca:
         raise StopError("--user and --ca are only for a console; give its address with --dir https://HOST:PORT")
-    return open_selected_commits(arguments).snapshot(arguments.at)
+    return Snapshot(open_selected_commits(arguments).snapshot(arguments.at))
 
 
-def _take_remote_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
+def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
     from lake.remote.address import PASSWORD_VARIABLE, USER_VARIABLE, parse_address
     from lake.remote.api import RemoteLake
 
@@ -58,4 +59,4 @@ def _take_remote_snapshot(arguments: argparse.Namespace) -> InternalSnapshot:
 
         password = getpass(f"password for {user}: ")
     lake = RemoteLake(parse_address(arguments.dir, user, password, arguments.ca, os.environ), "UTC")
-    return cast("InternalSnapshot", lake.snapshot(arguments.at, keep_s=_SNAPSHOT_KEPT_S))
+    return lake.snapshot(arguments.at, keep_s=_SNAPSHOT_KEPT_S)

@@ -9,10 +9,10 @@ import pyarrow as pa
 
 from lake.devices.reading_settings import list_registry_names
 from lake.devices.registry_tables import ALL_DEVICES, LIMITS
-from lake.internal_snapshot import InternalSnapshot
 from lake.query.syntax.computed_columns import list_computed_columns
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import walk_syntax_tree
+from lake.snapshot import Snapshot
 
 __all__ = ["add_units"]
 
@@ -20,7 +20,7 @@ _Units = Mapping[str, Mapping[str, str]]
 """The units by the name of a reading or column, and by device."""
 
 
-def add_units(snapshot: InternalSnapshot, rows: pa.Table, sql: str) -> pa.Table:
+def add_units(snapshot: Snapshot, rows: pa.Table, sql: str) -> pa.Table:
     """Add units to `rows`, which are the result of `sql`.
 
     Rows of readings get a column `unit`. A column that is named after a reading, or after a column of a stream that
@@ -51,13 +51,13 @@ def add_units(snapshot: InternalSnapshot, rows: pa.Table, sql: str) -> pa.Table:
     return rows.rename_columns(headings)
 
 
-def _group_tables_by_column(snapshot: InternalSnapshot, sql: str) -> dict[str, list[str]]:
+def _group_tables_by_column(snapshot: Snapshot, sql: str) -> dict[str, list[str]]:
     """Return the tables that `sql` reads, by the lower-case name of each of their columns."""
     nodes = walk_syntax_tree(parse_sql(sql))
     tables = {node["table_name"].lower() for node in nodes if node.get("type") == "BASE_TABLE"}
     tables_by_column: dict[str, list[str]] = {}
     for table in tables.intersection(snapshot.tables):
-        for column in snapshot.columns(table):
+        for column in snapshot.table(table).schema:
             tables_by_column.setdefault(column.name.lower(), []).append(table)
     return tables_by_column
 

@@ -5,6 +5,7 @@ Limits: the console's limits on time and memory apply, whatever the caller allow
 
 from __future__ import annotations
 
+import copy
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -15,16 +16,17 @@ from typing import NoReturn
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError
+from edgewater.errors import RejectError, quote_value
 from edgewater.system.time_zones import check_timezone
 from lake.handle import Lake
 from lake.query.engine import QueryParameters, read_all
 from lake.query.limits import QueryLimits
 from lake.query.result import Result
+from lake.snapshot import Snapshot, Table
 from lake.timestamps import parse_timestamp
 
 from .address import ConsoleAddress
-from .messages import SNAPSHOT_KEPT_S, Command, DescribeTable, Open, Query, Scan, TakeSnapshot
+from .messages import SNAPSHOT_KEPT_S, Command, CountRows, DescribeTable, Open, Query, Scan, TakeSnapshot
 from .parameters import encode_parameters
 from .transport import RemoteStream, send_command
 
@@ -63,9 +65,7 @@ class RemoteLake(Lake):
         command = _build_query(None, sql, parameters, timeout_s, memory_bytes, timezone)
         return Result(_fetch(self._address, command, memory_bytes))
 
-    def snapshot(  # type: ignore[override] # A remote snapshot has no files.
-        self, at: int | str | datetime | None = None, *, keep_s: float = SNAPSHOT_KEPT_S
-    ) -> RemoteSnapshot:
+    def snapshot(self, at: int | str | datetime | None = None, *, keep_s: float = SNAPSHOT_KEPT_S) -> Snapshot:
         """Return a snapshot that the console keeps for up to `keep_s`. See `Lake.snapshot()`."""
         selector = _format_time(at) if isinstance(at, datetime) else at
         with self._lock:
@@ -73,7 +73,7 @@ class RemoteLake(Lake):
         (row,) = _fetch(self._address, TakeSnapshot(selector, keep_s, unused)).to_pylist()
         snapshot = RemoteSnapshot(self._address, row["id"], row["transaction"], dict(row["versions"]), self.timezone)
         weakref.finalize(snapshot, self._unused_snapshots.put, row["id"])
-        return snapshot
+        return Snapshot(snapshot)
 
     def _refuse_change(self, *_arguments: object, **_keywords: object) -> NoReturn:
         """Raise RejectError, because a remote lake is read-only."""
@@ -83,7 +83,7 @@ class RemoteLake(Lake):
 
 
 class RemoteSnapshot:
-    """A consistent view of a remote lake's tables. Its methods behave like those of `Snapshot`."""
+    """The `SnapshotSource` of a remote lake. The console may release the snapshot once this object is gone."""
 
     def __init__(
         self, address: ConsoleAddress, snapshot_id: str, transaction: int, versions: Mapping[str, int], timezone: str
@@ -94,6 +94,24 @@ class RemoteSnapshot:
         self.timezone = timezone
         self._address = address
         self._id = snapshot_id
+        self._original: RemoteSnapshot | None = None
+
+    def with_timezone(self, timezone: str | None) -> RemoteSnapshot:
+        """Return this snapshot with another default time zone. Raise RejectError if the zone is unknown."""
+        snapshot = copy.copy(self)
+        snapshot.timezone = _choose_timezone(timezone, self.timezone)
+        snapshot._original = self._original or self  # noqa: SLF001 - the copy keeps the snapshot from being released
+        return snapshot
+
+    def files(self, table: str) -> NoReturn:
+        """Raise RejectError, because the files are on another machine."""
+        raise RejectError(
+            f"a console does not serve the files of {quote_value(table)}; read its rows with scan() or stream()"
+        )
+
+    def rows(self, table: str) -> int:
+        """Return the number of rows in `table`. See `Snapshot.rows()`."""
+        return int(_fetch(self._address, CountRows(self._id, table))["rows"][0].as_py())
 
     def table(self, table: str) -> RemoteTable:
         """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
@@ -170,13 +188,18 @@ class RemoteSnapshot:
         return _fetch(self._address, command, cancel=cancel).schema
 
 
-class RemoteTable:
+class RemoteTable(Table):
     """One table in a remote snapshot. Its attributes and methods are those of `Table`."""
 
     def __init__(self, snapshot: RemoteSnapshot, name: str, schema: pa.Schema) -> None:
         self.name = name
-        self.schema = schema
-        self._snapshot = snapshot
+        self._schema = schema
+        self._source = snapshot
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The names and types of the columns."""
+        return self._schema
 
     def scan(
         self,
@@ -188,7 +211,7 @@ class RemoteTable:
         timezone: str | None = None,
     ) -> Result:
         """Read rows. See `Table.scan()`."""
-        return Result(self._snapshot.scan(self.name, columns, device, start, end, timezone=timezone))
+        return Result(self._source.scan(self.name, columns, device, start, end, timezone=timezone))
 
 
 def _fetch(

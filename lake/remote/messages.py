@@ -25,6 +25,7 @@ __all__ = [
     "ROUTE",
     "SNAPSHOT_KEPT_S",
     "Command",
+    "CountRows",
     "DescribeTable",
     "Open",
     "Query",
@@ -73,6 +74,13 @@ class DescribeTable(_Command, frozen=True, tag="table"):
     table: str
 
 
+class CountRows(_Command, frozen=True, tag="rows"):
+    """Returns one row with `rows`, which is the result of `Snapshot.rows()`."""
+
+    snapshot: str
+    table: str
+
+
 class Scan(_Command, frozen=True, tag="scan"):
     """Returns the rows of `Table.scan()`."""
 
@@ -97,7 +105,7 @@ class Query(_Command, frozen=True, tag="query"):
     schema_only: bool = False
 
 
-Command = Open | TakeSnapshot | DescribeTable | Scan | Query
+Command = Open | TakeSnapshot | DescribeTable | CountRows | Scan | Query
 
 
 class _Request(msgspec.Struct):

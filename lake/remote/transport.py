@@ -21,6 +21,7 @@ from edgewater.errors import EdgewaterError, RejectError, RetryError, StopError,
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.tls.handshake_errors import ServerRefusedError
 from lake.query.deadline import QueryDeadline
+from lake.query.engine import ResultStream
 from lake.query.errors import QueryCancelledError
 
 from .address import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, ConsoleAddress
@@ -61,22 +62,21 @@ def send_command(
         yield RemoteStream(exchange, reader, batch_rows)
 
 
-class RemoteStream:
-    """The result of a query as a stream of record batches. It can be iterated only once."""
+class RemoteStream(ResultStream):
+    """The result of a command as a stream of record batches. It can be iterated only once."""
 
     def __init__(self, exchange: _Exchange, reader: pa.ipc.RecordBatchStreamReader, batch_rows: int | None) -> None:
-        self.schema: pa.Schema = reader.schema
-        self.is_exhausted = False
+        super().__init__(reader.schema, self._take_batch)
         self._exchange = exchange
         self._reader = reader
         self._batch_rows = batch_rows
         self._batches = self._read_batches()
 
-    def __iter__(self) -> Iterator[pa.RecordBatch]:
-        while (batch := next(self._batches, None)) is not None:
-            yield batch
-        if not self.is_exhausted:
+    def _take_batch(self) -> pa.RecordBatch | None:
+        batch = next(self._batches, None)
+        if batch is None and not self.is_exhausted:
             raise RetryError("the result is incomplete because of an earlier error; run the query again")
+        return batch
 
     def _read_batches(self) -> Iterator[pa.RecordBatch]:
         while True:

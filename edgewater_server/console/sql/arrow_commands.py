@@ -56,6 +56,8 @@ def run_command(
         snapshot = snapshots.get(command.snapshot, time.monotonic())
     if isinstance(command, messages.Query):
         return _start_query(snapshot, command, limits)
+    if isinstance(command, messages.CountRows):
+        return _provide(pa.table({"rows": [snapshot.rows(command.table)]}))
     table = snapshot.table(command.table)
     if isinstance(command, messages.DescribeTable):
         return _provide(table.schema.empty_table())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import runpy
 import shlex
@@ -31,6 +32,7 @@ from edgewater_server.console.sql import arrow_api, arrow_commands, kept_snapsho
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
+from lake.remote.api import RemoteLake
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.pages import blocks_of
@@ -129,6 +131,13 @@ def test_viewer_gets_the_local_results_over_tls_and_cannot_write(local: lake.Lak
             method()
 
 
+def query_in_assigned_zone(here: lake.Lake) -> tuple[str, str]:
+    snapshot = here.snapshot()
+    snapshot.timezone = "asia/kolkata"
+    here.snapshot()  # This releases the snapshots that are not in use.
+    return snapshot.timezone, snapshot.query(ORDERED).csv()
+
+
 RESULTS: dict[str, Callable[[Any], Any]] = {
     "no rows": lambda here: here.query(f"{TYPES} LIMIT 0"),
     "rare types": lambda here: here.query(
@@ -154,6 +163,9 @@ RESULTS: dict[str, Callable[[Any], Any]] = {
     "at a number as text": lambda here: here.snapshot("2").query(ORDERED),
     "at a time": lambda here: here.snapshot(datetime.now(ZoneInfo("Asia/Kolkata"))).query(ORDERED),
     "at a relative time": lambda here: here.snapshot("0 seconds ago").query(ORDERED),
+    "classes": lambda here: (type(here.snapshot()), isinstance(here.table("notes"), lake.Table)),
+    "rows": lambda here: [here.snapshot(2).rows(table) for table in ("readings", "readings_1m")],
+    "zone of a snapshot": query_in_assigned_zone,
     "attributes": lambda here: [(one := here.snapshot(3)).transaction, one.tables, one.versions, one.timezone],
 }
 ERRORS: dict[str, Callable[[Any], Any]] = {
@@ -169,6 +181,7 @@ ERRORS: dict[str, Callable[[Any], Any]] = {
     "invalid memory": lambda here: here.query("SELECT 1", memory_bytes=1),
     "unknown zone": lambda here: here.query("SELECT 1", timezone="Berlin"),
     "table": lambda here: here.table("reading"),
+    "rows of no table": lambda here: here.snapshot().rows("reading"),
     "scan column": lambda here: here.table("readings").scan(["valu"]),
     "scan device": lambda here: here.table("notes").scan(device="cellar"),
     "scan time": lambda here: here.table("readings").scan(start=START.replace(tzinfo=None)),
@@ -248,6 +261,36 @@ def test_query_command_writes_the_local_output(
     assert status == (1 if {"99", "1MB"} & {*options} else 0), printed
     assert len(files) == ("--output" in options)
     assert options or " bar" in printed.out
+
+
+@pytest.mark.parametrize(
+    ("sql", "heading"),
+    [
+        ("SELECT count(*) AS n FROM readings", "n"),
+        ("SELECT device, max(value) AS a FROM readings WHERE device = 'cellar' GROUP BY 1", "a (bar)"),
+    ],
+)
+def test_query_command_looks_up_the_units_of_columns_through_a_console(
+    console: ServedConsole, sql: str, heading: str, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setenv("EDGEWATER_PASSWORD", PASSWORD)
+    assert main(["query", sql, "--dir", str(console.directory)]) == 0
+    local_output = capsys.readouterr()
+
+    assert main(["query", sql, "--dir", console.url, "--user", USER, "--ca", str(console.ca)]) == 0
+    assert capsys.readouterr() == local_output
+    assert local_output.out.splitlines()[0].endswith(heading)
+
+
+def test_remote_snapshot_says_that_it_has_no_files(remote: lake.Lake) -> None:
+    with pytest.raises(RejectError, match="does not serve the files of 'readings'"):
+        remote.snapshot().files("readings")
+
+
+def test_remote_lake_replaces_every_method_that_needs_a_local_lake() -> None:
+    local_methods = {name for name, method in vars(lake.Lake).items() if inspect.isfunction(method)}
+    inherited = local_methods - vars(RemoteLake).keys()
+    assert [name for name in inherited if "_commits" in inspect.getsource(getattr(lake.Lake, name))] == []
 
 
 def take_file(file: Path) -> object:
