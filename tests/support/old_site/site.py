@@ -1,0 +1,49 @@
+"""The finished site, and the ways in which its owner uses it."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import lake
+from tests.support.forked import run
+from tests.support.old_site.truth import ZONE, Truth
+from tests.support.processes import edgewater
+
+
+@dataclass(frozen=True)
+class OldSite:
+    """A project folder with its data. `dashboards` has their ids by name."""
+
+    folder: Path
+    truth: Truth
+    dashboards: dict[str, str]
+
+    @property
+    def data(self) -> Path:
+        return self.folder / "edgewater-data"
+
+    def copy_to(self, folder: Path) -> OldSite:
+        shutil.copytree(self.folder, folder)
+        return replace(self, folder=folder)
+
+    def run(self, *arguments: str | Path, status: int = 0) -> subprocess.CompletedProcess[str]:
+        """Run `edgewater` in the project's folder, and check its exit status."""
+        done = run(edgewater(*arguments), cwd=self.folder, env={**os.environ, "HOME": str(self.folder.parent)})
+        assert done.returncode == status, f"status {done.returncode}\n{done.stdout}\n{done.stderr}"
+        return done
+
+    def query(self, sql: str, parameters: list[Any] | None = None) -> list[tuple[Any, ...]]:
+        """Return the rows of a query in the site's zone."""
+        with lake.open(self.data) as opened:
+            return [tuple(row.values()) for row in opened.query(sql, parameters, timezone=ZONE.key).dicts()]
+
+    def read_sent(self, file: str) -> list[dict[str, Any]]:
+        """Return the messages that a file receiver has got so far."""
+        complete_lines = (self.folder / file).read_text("utf-8").split("\n")[:-1]
+        return [json.loads(line) for line in complete_lines]
