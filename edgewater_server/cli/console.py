@@ -200,10 +200,13 @@ def _manage_user(arguments: argparse.Namespace) -> int:
 
     make_folder(arguments.dir)
     ignore_data_in_git(arguments.dir)
+    is_first_user = not has_users(arguments.dir)
     user = set_password(
         arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""), arguments.devices
     )
     print(f"{_describe_user(name, user)}, and can sign in with the new password")
+    if is_first_user:
+        print("programs on this machine must now sign in too, such as a heartbeat script, Prometheus or Grafana")
     _warn_of_empty_limit(arguments.dir, user)
     return 0
 

@@ -13,11 +13,14 @@ from pathlib import Path
 import pytest
 import yaml
 
+from edgewater.settings.project import has_project_table
+from edgewater_server.console.access.users import set_password
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires
 from tests.support.services.receivers import WebServer, web_server
 from tests.support.services.running_stack import RunningStack
+from tests.support.services.served_console import PASSWORD, serve_console
 from tests.support.wait import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
@@ -49,6 +52,23 @@ def send_heartbeat(folder: Path, url: str) -> bool:
     return done.returncode == 0
 
 
+def send_heartbeats_with_a_user(folder: Path, address: str, service_url: str) -> None:
+    """Add the documented user, and try the heartbeat without a password, with it, and over HTTPS."""
+    data = folder / "edgewater-data"
+    set_password(data, "heartbeat", PASSWORD, "look")
+    until(lambda: not send_heartbeat(folder, f"{service_url}/while-up"), what="the refusal without a password")
+
+    documented = [block.text for block in blocks_of(PAGE) if block.title == "heartbeat.conf"][-1]
+    with_https = documented.replace("YOUR-PASSWORD", PASSWORD)
+    with serve_console(data) as console:
+        (folder / "heartbeat.conf").write_text(with_https.replace(f"https://{ADDRESS}", console.url))
+        until(lambda: send_heartbeat(folder, f"{service_url}/with-https"), what="a heartbeat over HTTPS")
+
+    with_http = re.sub(r"cacert.*\n", "", with_https).replace(f"https://{ADDRESS}", f"http://{address}")
+    (folder / "heartbeat.conf").write_text(with_http)
+    until(lambda: send_heartbeat(folder, f"{service_url}/with-user"), what="a heartbeat with a user")
+
+
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory, outside: WebServer) -> Path:
     """Return a folder with the page's files and the downloads of its commands, from a stack that has written rows."""
@@ -59,13 +79,13 @@ def folder(tmp_path_factory: pytest.TempPathFactory, outside: WebServer) -> Path
     settings = settings.replace("env:ADMIN_URL", f"http://{outside.address}/alarm")
     (folder / "quick.toml").write_text(settings.replace("problems = true", 'problems = true\nfor = "1s"'))
     options = ("--device", "cellar", "--mqtt-port", "0", "--config", str(folder / "quick.toml"))
-    up = RunningStack(folder / "data", str(folder / "boiler.py"), *options)
+    up = RunningStack(folder / "edgewater-data", str(folder / "boiler.py"), *options)
     try:
         up.start()
         found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
         assert found is not None, up.output
         until(lambda: up.rows() > 10, what="rows")
-        for block in blocks_of(PAGE):
+        for block in reversed(blocks_of(PAGE)):  # The first version of a file stays.
             if block.title:
                 (folder / block.title).write_text(block.text.replace(ADDRESS, found[1]))
 
@@ -82,6 +102,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory, outside: WebServer) -> Path
         until(has_rows, what="rows of both parts in the metrics")
         until(lambda: any(b"no probe" in request.body for request in outside.requests), what="the problem's alarm")
         until(lambda: send_heartbeat(folder, f"http://{outside.address}/while-up"), what="a heartbeat")
+        send_heartbeats_with_a_user(folder, found[1], f"http://{outside.address}")
         up.interrupt()
     finally:
         up.product.kill()
@@ -94,9 +115,14 @@ def test_documented_rule_sends_a_failing_function_once(folder: Path, outside: We
     assert messages[0]["text"].startswith("function outdoor fails: OSError: no probe")
 
 
-def test_documented_heartbeat_stops_with_the_server(folder: Path, outside: WebServer) -> None:
+def test_documented_settings_are_used_without_an_option(folder: Path) -> None:
+    assert has_project_table(folder / "edgewater.toml")
+
+
+def test_documented_heartbeat_goes_on_with_a_user_and_stops_with_the_server(folder: Path, outside: WebServer) -> None:
     assert not send_heartbeat(folder, f"http://{outside.address}/while-down")
-    assert [request.path for request in outside.requests if request.path != "/alarm"] == ["/while-up"]
+    paths = {request.path for request in outside.requests}
+    assert paths == {"/alarm", "/while-up", "/with-https", "/with-user"}
 
 
 def test_documented_prometheus_configuration_is_valid_and_names_the_fetched_rules(folder: Path) -> None:
