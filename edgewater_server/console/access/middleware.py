@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
+from edgewater_server.console.busy_error import BusyError
 from edgewater_server.console.json_response import send_json
 
 from .visible_devices import VisibleDevices
@@ -84,7 +85,7 @@ class LimitedViewerMiddleware:
 
 def may_reveal(error: Exception) -> bool:
     """Return True if the error is about the request. Subclasses, such as that for damaged files, are about the lake."""
-    return type(error) in (RejectError, LimitError)
+    return type(error) in (RejectError, LimitError, BusyError)
 
 
 def conceal_error(error: Exception) -> str:

@@ -1,6 +1,7 @@
 """Write the result of a console query as an Excel workbook.
 
-Limits: those of `query_api.py` for the query, CELLS_MAX cells, TEXT_BYTES_MAX, and one workbook at a time.
+Limits: those of `query_api.py` for the query, CELLS_MAX cells and TEXT_BYTES_MAX. A small workbook is written at once.
+Large ones take turns, because they share one core, and at most LARGE_PENDING_MAX of them are unfinished.
 """
 
 from __future__ import annotations
@@ -8,13 +9,14 @@ from __future__ import annotations
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from typing import IO
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError, RetryError
+from edgewater.errors import RejectError
 from edgewater.system.files.temporary_files import choose_large_files_folder
+from edgewater_server.console.busy_error import BusyError
 from lake.internal_snapshot import InternalSnapshot
 from lake.output.excel_output import write_excel
 from lake.query.batch_sizes import estimate_text_bytes, split_for_text
@@ -28,26 +30,36 @@ CELLS_MAX = 5_000_000
 """Writing this many takes a minute or two, during which the browser and any proxy wait for the first byte."""
 TEXT_BYTES_MAX = 4_000_000_000
 """This estimate corresponds to 500 MB of text. The rows wait in the temporary folder, which may be in memory."""
+SMALL_SHARE_MAX = 0.02
+"""A small workbook has at most this share of both limits, and takes a second or two."""
+LARGE_PENDING_MAX = 4
+"""The last of these is written within the ten minutes for which the bundled configuration of nginx waits."""
 _ADVICE = "select fewer rows or columns, download CSV, or use `edgewater query --output FILE.xlsx`"
 
-_excel_slot = threading.Lock()
+_large_places = threading.BoundedSemaphore(LARGE_PENDING_MAX)
+_large_turn = threading.Lock()
 
 
 def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) -> IO[bytes]:
     """Return a temporary Excel workbook with all rows, which is deleted when it is closed.
 
-    Raise RejectError if the result is too large, and RetryError if another workbook is being written.
+    Raise RejectError if the result is too large, and BusyError if it is large and too many others are waiting.
     """
-    if not _excel_slot.acquire(blocking=False):
-        raise RetryError("another Excel download is being written; try again in a minute, or download CSV")
-    with ExitStack() as cleanup, ExitStack() as on_error, ExitStack() as query:
-        cleanup.callback(_excel_slot.release)
+    with ExitStack() as turn, ExitStack() as on_error, ExitStack() as query:
         output = on_error.enter_context(tempfile.TemporaryFile(dir=choose_large_files_folder()))
         result = query.enter_context(stream_query(snapshot, sql))
 
         def read_batches() -> Iterator[pa.RecordBatch]:
-            yield from _enforce_limits(result, advice)
-            query.close()  # Other queries can have the slot while the cells are written.
+            has_place = False
+            for batch, share in _measure_batches(result, advice):
+                if share > SMALL_SHARE_MAX and not has_place:
+                    turn.enter_context(_hold_large_place())
+                    has_place = True
+                yield batch
+
+            query.close()  # Other queries can have the slot while this workbook waits and its cells are written.
+            if has_place:
+                turn.enter_context(_large_turn)
 
         write_excel(result.schema, read_batches(), output)
         output.seek(0)
@@ -55,7 +67,18 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) 
         return output
 
 
-def _enforce_limits(result: Iterable[pa.RecordBatch], advice: str) -> Iterator[pa.RecordBatch]:
+@contextmanager
+def _hold_large_place() -> Iterator[None]:
+    if not _large_places.acquire(blocking=False):
+        raise BusyError("other large workbooks are being written; download CSV, or try again in a few minutes")
+    try:
+        yield
+    finally:
+        _large_places.release()
+
+
+def _measure_batches(result: Iterable[pa.RecordBatch], advice: str) -> Iterator[tuple[pa.RecordBatch, float]]:
+    """Yield each batch with the share of the limits that is used so far. Raise RejectError if one is exceeded."""
     cells = 0
     text_bytes = 0
     for batch in split_for_text(result):
@@ -66,4 +89,4 @@ def _enforce_limits(result: Iterable[pa.RecordBatch], advice: str) -> Iterator[p
         text_bytes += estimate_text_bytes(batch)
         if text_bytes > TEXT_BYTES_MAX:
             raise RejectError(f"the result has too much text for an Excel download; {advice}")
-        yield batch
+        yield batch, max(cells / CELLS_MAX, text_bytes / TEXT_BYTES_MAX)

@@ -16,8 +16,9 @@ from typing import IO, TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError, RetryError
+from edgewater.errors import LimitError, RejectError
 from edgewater.system.files.temporary_files import choose_large_files_folder
+from edgewater_server.console.busy_error import BusyError
 from lake.internal_snapshot import InternalSnapshot
 from lake.output.output_formats import format_cells, is_number, write_csv
 from lake.query.batch_sizes import split_for_text
@@ -54,7 +55,7 @@ def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]
     if len(sql) > SQL_CHARACTERS_MAX:
         raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
     if not _query_slots.acquire(timeout=TIMEOUT_S):
-        raise RetryError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
+        raise BusyError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
     try:
         with snapshot.stream(
             sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS, is_confined=True

@@ -1,7 +1,9 @@
 """The routes of the SQL page: the list of tables, the configured time zone, and the Excel download."""
 
 import io
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from datetime import UTC, datetime
+from threading import Event
 
 import pyarrow as pa
 import pytest
@@ -19,7 +21,9 @@ from lake.output import excel_output
 from lake.snapshot import unwrap_snapshot
 from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import readings
+from tests.support.wait import DEADLINE_S, until
 
+LARGE = {"sql": "FROM range(100001)"}
 LATE = "SELECT ts, ts::DATE AS day, '=1+1' AS note FROM (SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS ts)"
 
 
@@ -75,14 +79,37 @@ def test_workbook_of_too_many_cells_is_refused_and_the_next_one_is_written(direc
     assert page.post("/api/xlsx", json={"sql": "SELECT ts, value FROM readings LIMIT 3"}).status_code == 200
 
 
-def test_writing_a_workbook_blocks_another_workbook_but_no_query(directory, monkeypatch):
+def test_writing_a_large_workbook_blocks_no_small_workbook_and_no_query(directory, monkeypatch):
     page, statuses = connect(directory), []
 
-    def ask_meanwhile(*_):
-        snapshot = unwrap_snapshot(lake.open(directory / "lake").snapshot())
-        with query_api.stream_query(snapshot, "SELECT 1"):  # Takes the other slot.
-            statuses.extend(page.post(path, json={"sql": "SELECT 1"}).status_code for path in ("/api/xlsx", "/api/ask"))
+    def ask_meanwhile(_book, names, _batches):
+        if names == ["range"]:
+            snapshot = unwrap_snapshot(lake.open(directory / "lake").snapshot())
+            with query_api.stream_query(snapshot, "SELECT 1"):  # Takes the other slot.
+                paths = ("/api/xlsx", "/api/ask")
+                statuses.extend(page.post(path, json={"sql": "SELECT 1"}).status_code for path in paths)
 
     monkeypatch.setattr(excel_output, "_write_sheet", ask_meanwhile)
-    page.post("/api/xlsx", json={"sql": "SELECT 1"})
-    assert statuses == [503, 200]
+    page.post("/api/xlsx", json=LARGE)
+    assert statuses == [200, 200]
+
+
+def test_large_workbooks_take_turns_and_one_too_many_is_refused(directory, monkeypatch):
+    page, release, turn_states = connect(directory), Event(), []
+
+    def write_slowly(*_):
+        turn_states.append(release.is_set())
+        assert release.wait(DEADLINE_S)
+
+    monkeypatch.setattr(excel_output, "_write_sheet", write_slowly)
+    with ThreadPoolExecutor(excel_download.LARGE_PENDING_MAX + 1) as pool:
+        requests = [
+            pool.submit(page.post, "/api/xlsx", json=LARGE) for _ in range(excel_download.LARGE_PENDING_MAX + 1)
+        ]
+        refused = next(as_completed(requests)).result()
+        until(lambda: turn_states, what="the first workbook")
+        release.set()
+
+    assert "download CSV" in refused.json()["error"]
+    assert sorted(request.result().status_code for request in requests) == [200, 200, 200, 200, 503]
+    assert turn_states == [False, True, True, True]
