@@ -14,13 +14,13 @@ Ctrl-C, the time limit and `QueryLimits.cancel` stop a query immediately.
 
 Limits: DuckDB gets `QueryLimits.memory_bytes` (by default 80 % of the machine's memory) and `SPILL_MAX` of temporary
 files, which are deleted after the query. `run_query()` holds a result of up to `QueryLimits.result_bytes` in memory,
-and `stream_query()` holds one batch.
+and `stream_query()` holds one batch. On a small machine, a query is attempted with less first (see `memory_budget.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -43,8 +43,9 @@ from lake.query.instance_setup import (
     set_timezone,
     update_views,
 )
-from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits
+from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits, QuerySize
 from lake.query.macros.local_buckets import CREATE_LOCAL_BUCKETS
+from lake.query.memory_budget import plan_attempts
 from lake.query.relations import Relation, build_view_definitions, list_view_names
 from lake.query.result import Result
 from lake.query.spill import spill_folder
@@ -119,6 +120,8 @@ class ResultStream:
 
     def __init__(self, schema: pa.Schema, read_batch: Callable[[], pa.RecordBatch | None]) -> None:
         self.schema: pa.Schema = schema
+        self.note = ""
+        """What the result lacks because of retention. It is set for a user's query (see `expiry_notes.py`)."""
         self.is_exhausted = False
         self._read_batch = read_batch
 
@@ -148,6 +151,44 @@ def stream_query(
 
     Raise RejectError with DuckDB's reason on failure, or RetryError if the object store is unavailable.
     """
+
+    def start(attempt: QueryLimits) -> AbstractContextManager[ResultStream]:
+        return _stream_attempt(
+            relations,
+            sql,
+            parameters,
+            attempt,
+            batch_rows=batch_rows,
+            keep=keep,
+            is_checked=is_checked,
+            schema_only=schema_only,
+        )
+
+    attempts = plan_attempts(limits)
+    if len(attempts) == 1:
+        with start(limits) as result:
+            yield result
+        return
+
+    from lake.query.attempts import stream_attempts  # Only small machines need it.
+
+    with stream_attempts(attempts, start) as (schema, read_batch):
+        yield ResultStream(schema, read_batch)
+
+
+@contextmanager
+def _stream_attempt(
+    relations: Sequence[Relation],
+    sql: str,
+    parameters: QueryParameters | None,
+    limits: QueryLimits,
+    *,
+    batch_rows: int = BATCH_ROWS,
+    keep: bool,
+    is_checked: bool,
+    schema_only: bool = False,
+) -> Iterator[ResultStream]:
+    """Like `stream_query()`, with exactly these limits."""
     if limits.is_confined:
         from lake.query.confined.client import stream_confined_query  # Only the console needs it.
 
@@ -158,11 +199,11 @@ def stream_query(
         return
 
     local_buckets = needs_bucket_macros(sql, relations, limits.timezone)
-    has_only_views = not any(relation.is_materialized for relation in relations)
+    may_cache = limits.size != QuerySize.LARGE and not any(relation.is_materialized for relation in relations)
     key: object = None  # Without a key, the query gets a new instance, which is closed afterwards.
-    if is_checked and has_only_views:
+    if is_checked and may_cache:
         key = _CheckedKey(list_table_roots(relations), limits.memory_bytes, limits.threads, local_buckets)
-    elif keep and is_stateless_query(sql) and has_only_views:
+    elif keep and is_stateless_query(sql) and may_cache:
         key = _build_cache_key(relations, limits, sql)
     accepts = key.accepts if isinstance(key, _CheckedKey) else None
 
@@ -251,8 +292,22 @@ def run_query(
         LimitError: The result is too large to hold in memory.
         RetryError: The object store is unavailable.
     """
-    with stream_query(relations, sql, parameters, limits, keep=keep, is_checked=is_checked) as result:
-        return Result(read_all(result, limits))
+
+    def run(attempt: QueryLimits) -> pa.Table:
+        with _stream_attempt(relations, sql, parameters, attempt, keep=keep, is_checked=is_checked) as result:
+            return read_all(result, limits)
+
+    return _run_within_budget(run, limits)
+
+
+def _run_within_budget(run: Callable[[QueryLimits], pa.Table], limits: QueryLimits) -> Result:
+    attempts = plan_attempts(limits)
+    if len(attempts) == 1:
+        return Result(run(limits))
+
+    from lake.query.attempts import run_attempts  # Only small machines need it.
+
+    return Result(run_attempts(attempts, run))
 
 
 def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters, limits: QueryLimits) -> Result:
@@ -260,25 +315,39 @@ def run_internal_query(relation: Relation, sql: str, parameters: QueryParameters
 
     The SQL must be constant, with user input only in `parameters`. DuckDB then needs no restriction on files, so one
     instance can serve every snapshot. All internal queries share that instance. It has the memory limit of the first
-    query, and no temporary files.
+    query, and no temporary files. On a small machine, a large query gets an instance of its own.
     """
-
-    def connect() -> duckdb.DuckDBPyConnection:
-        connection = duckdb.connect(":memory:")
-        configure_instance(connection, "", limits)
-        return connection
-
     # The first view has the stored rows. It becomes a CTE, which leaves nothing behind in the shared instance.
     name, rows = next(iter(build_view_definitions(relation).items()))
     statement = f"WITH {quote_identifier(name)} AS NOT MATERIALIZED ({rows}) {sql}"
 
-    with open_shared_cursor("open", connect) as connection:
-        query = InternalStatement(connection, [relation], statement, parameters, limits)
-        with QueryDeadline(connection, limits.remaining_s) as query.deadline:
-            with query.translate_errors():
-                register_arrow_sources(connection, [relation])
-                reader = query.start()
-            return Result(read_all(_stream_reader(query, reader), limits))
+    def run(attempt: QueryLimits) -> pa.Table:
+        with _connect_unrestricted(attempt) as connection:
+            query = InternalStatement(connection, [relation], statement, parameters, attempt)
+            with QueryDeadline(connection, attempt.remaining_s) as query.deadline:
+                with query.translate_errors():
+                    register_arrow_sources(connection, [relation])
+                    reader = query.start()
+                return read_all(_stream_reader(query, reader), limits)
+
+    return _run_within_budget(run, limits)
+
+
+@contextmanager
+def _connect_unrestricted(limits: QueryLimits) -> Iterator[duckdb.DuckDBPyConnection]:
+    """Provide a connection that may open any file, for `run_internal_query()`."""
+
+    def connect(spill: str = "") -> duckdb.DuckDBPyConnection:
+        connection = duckdb.connect(":memory:")
+        configure_instance(connection, spill, limits)
+        return connection
+
+    if limits.size == QuerySize.LARGE:
+        with spill_folder() as spill, connect(str(spill)) as connection:
+            yield connection
+    else:
+        with open_shared_cursor("open", connect) as connection:
+            yield connection
 
 
 @contextmanager

@@ -11,8 +11,9 @@ import duckdb
 
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
+from edgewater.system.processes.machine_memory import read_memory_bytes, read_physical_memory
 from lake.query.connection_cache import BorrowedDatabase
-from lake.query.limits import QueryLimits
+from lake.query.limits import QueryLimits, QuerySize
 from lake.query.macros.definitions import MACROS, get_macro_name, uses_macros
 from lake.query.macros.local_buckets import LOCAL_SCHEMA, USE_LOCAL_BUCKETS, needs_local_buckets
 from lake.query.relations import Relation, build_view_definitions, dataset_name, escape_glob, rows_name
@@ -164,9 +165,15 @@ def configure_instance(connection: duckdb.DuckDBPyConnection, spill: str, limits
 
     if limits.memory_bytes is not None:
         connection.execute(f"SET memory_limit = '{limits.memory_bytes // MIB}MiB'")
+    elif read_memory_bytes() < read_physical_memory():
+        # DuckDB's default is also 80 %, but it overlooks the limits of parent groups.
+        connection.execute(f"SET memory_limit = '{read_memory_bytes() * 4 // 5 // MIB}MiB'")
+    if limits.size != QuerySize.UNKNOWN:
+        # The kernel caches the files too, and gives that memory up when another process needs it.
+        connection.execute("SET enable_external_file_cache = false")
     if limits.threads is not None:
         connection.execute(f"SET threads = {limits.threads}")
-    connection.execute(f"SET temp_directory = {quote_literal(spill)}")
+    connection.execute(f"SET temp_directory = {quote_literal('' if limits.size == QuerySize.SMALL else spill)}")
     connection.execute(f"SET max_temp_directory_size = {quote_literal(SPILL_MAX)}")
 
     # DuckDB estimates a table's size from one file. If that is tiny, an ASOF join would compare all pairs of rows.

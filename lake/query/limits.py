@@ -5,13 +5,25 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import dataclass
+from enum import StrEnum
 
 from edgewater.errors import RejectError
 from edgewater.system.processes.machine_memory import read_memory_bytes
 
-__all__ = ["MEMORY_BYTES_MIN", "QueryLimits"]
+__all__ = ["MEMORY_BYTES_MIN", "QueryLimits", "QuerySize"]
 
 MEMORY_BYTES_MIN = 64_000_000
+
+
+class QuerySize(StrEnum):
+    """How an attempt at a query runs on a small machine (see `memory_budget.py`)."""
+
+    UNKNOWN = "unknown"
+    """The limits are a caller's, or the machine is large."""
+    SMALL = "small"
+    """It waits for no other query, and has no temporary files."""
+    LARGE = "large"
+    """It takes turns with other large queries, and its DuckDB instance is closed afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +44,7 @@ class QueryLimits:
     cancel: threading.Event | None = None
     timezone: str = "UTC"
     is_confined: bool = False
+    size: QuerySize = QuerySize.UNKNOWN
 
     def __post_init__(self) -> None:
         if self.timeout_s is not None and not self.timeout_s > 0:

@@ -7,7 +7,14 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path, PurePosixPath
 
-__all__ = ["count_oom_kills", "has_memory_controller", "read_memory_bytes", "read_memory_limit", "read_physical_memory"]
+__all__ = [
+    "count_oom_kills",
+    "has_memory_controller",
+    "read_free_memory",
+    "read_memory_bytes",
+    "read_memory_limit",
+    "read_physical_memory",
+]
 
 _WINDOWS_BYTES = 8 * 1024**3
 """The memory that a laptop with Windows is assumed to have, because the standard library cannot tell."""
@@ -16,7 +23,20 @@ _WINDOWS_BYTES = 8 * 1024**3
 @cache
 def read_memory_bytes(root: Path = Path("/")) -> int:
     """Return the smallest of the physical memory and the limits of this process's control groups."""
-    return read_memory_limit(root) or read_physical_memory()
+    return min([read_physical_memory(), *(limit for _, limit in _list_group_limits(root))])
+
+
+def read_free_memory(root: Path = Path("/")) -> int:
+    """Return how much more memory this process can take now. Cached files count as free, and swap does not."""
+    available_kib = _read_counters(root / "proc/meminfo").get("MemAvailable:")
+    amounts = [read_memory_bytes(root) if available_kib is None else available_kib * 1024]
+
+    for group, limit in _list_group_limits(root):
+        counters = _read_counters(group / "memory.stat")
+        # Version 1 has the first two names, and version 2 the others.
+        names = ("total_rss", "total_shmem") if "total_rss" in counters else ("anon", "shmem")
+        amounts.append(limit - sum(counters.get(name, 0) for name in names))
+    return max(0, min(amounts))
 
 
 def read_physical_memory() -> int:
@@ -48,11 +68,29 @@ def count_oom_kills(root: Path = Path("/")) -> int:
         paths += [limit_file.with_name("memory.events"), limit_file.with_name("memory.oom_control")]
 
     for path in (*paths, root / "proc/vmstat"):
-        for line in _read_or_empty(path).splitlines():
-            name, _, count = line.partition(" ")
-            if name == "oom_kill":
-                return int(count)
+        if (kills := _read_counters(path).get("oom_kill")) is not None:
+            return kills
     return 0
+
+
+def _list_group_limits(root: Path) -> Iterator[tuple[Path, int]]:
+    """Yield each limit that applies to this process, after the folder of its group."""
+    for limit_file in _list_limit_files(root, "self"):
+        group = limit_file.parent
+        # Above memory.high, which is systemd's MemoryHigh, the kernel all but stops a group that cannot swap.
+        for path in (limit_file, group / "memory.high"):
+            if (text := _read_or_empty(path).strip()).isdecimal():
+                yield group, int(text)
+
+        # Version 1 also tells a container the limit of the ancestors that it cannot see.
+        if inherited := _read_counters(group / "memory.stat").get("hierarchical_memory_limit"):
+            yield group, inherited
+
+
+def _read_counters(path: Path) -> dict[str, int]:
+    """Return the numbers of a file whose lines begin with a name and a number."""
+    lines = [line.split() for line in _read_or_empty(path).splitlines()]
+    return {words[0]: int(words[1]) for words in lines if len(words) > 1 and words[1].isdecimal()}
 
 
 def _list_limit_files(root: Path, pid: int | str) -> Iterator[Path]:

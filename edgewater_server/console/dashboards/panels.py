@@ -27,6 +27,7 @@ from edgewater_server.console.sql.query_api import BATCH_ROWS, MEMORY_BYTES, pre
 from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.attempts import count_lost_s
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
@@ -303,7 +304,7 @@ class _PanelReader:
                 f"{SQL_TOTAL_S:g} s; filter by $from, $to and $devices, or read readings_1h"
             ) from None
         finally:
-            self._sql_left_s -= time.monotonic() - started_s
+            self._sql_left_s -= time.monotonic() - started_s - count_lost_s(started_s)
 
     def _choose_parameters(self, panel: SqlPanel) -> dict[str, object]:
         # Only in UTC does every day have the same length.

@@ -1,6 +1,7 @@
 """Start query processes, and keep them for further queries until they have been idle for `IDLE_MAX_S`.
 
-Limits: there is a process for each running query. The callers limit how many run at once.
+Limits: there is a process for each running query. The callers limit how many run at once. A small machine keeps only
+one idle process.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from contextlib import ExitStack, suppress
 from edgewater.errors import RetryError
 from edgewater.system.processes.allocators import get_allocator_variables
 from lake.query.batch_sizes import TRANSFER_ROW_BYTES_MAX
+from lake.query.memory_budget import is_machine_small
 from lake.query.spill import spill_folder
 
 from .channel import Channel
@@ -99,6 +101,8 @@ class ProcessPool:
         with self._condition:
             process.idle_since_s = time.monotonic()
             self._idle.append(process)
+            if len(self._idle) > 1 and is_machine_small():
+                self._idle.pop(0).close()
             if not self._has_thread:
                 threading.Thread(target=self._close_when_idle, name="idle query processes", daemon=True).start()
                 self._has_thread = True

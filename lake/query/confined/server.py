@@ -21,7 +21,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.query.batch_sizes import split_for_transfer
 from lake.query.engine import stream_query
 from lake.query.errors import QueryTooLargeError
-from lake.query.limits import QueryLimits
+from lake.query.limits import QueryLimits, QuerySize
 from lake.query.syntax.sql_parser import parse_current_query, parse_sql
 from lake.remote.messages import encode_error
 from lake.remote.parameters import decode_parameters
@@ -103,7 +103,9 @@ class QueryServer:
         except EdgewaterError as error:
             error.args = (str(error)[:ERROR_CHARACTERS_MAX],)
             cause = str(error.__cause__ or "")[:ERROR_CHARACTERS_MAX]
-            end = End(encode_error(error), cause, is_reusable=not isinstance(error, QueryTooLargeError))
+            # A small attempt has used little, and the next attempt follows at once.
+            has_grown = isinstance(error, QueryTooLargeError) and limits.size != QuerySize.SMALL
+            end = End(encode_error(error), cause, is_reusable=not has_grown)
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
 

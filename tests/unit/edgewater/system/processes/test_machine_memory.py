@@ -6,10 +6,17 @@ import pytest
 
 from edgewater.limits import MIB
 from edgewater.system.processes import allocators
-from edgewater.system.processes.machine_memory import read_memory_bytes
+from edgewater.system.processes.machine_memory import read_free_memory, read_memory_bytes
 from stream_jobs.engine import sql_engine
 
 PHYSICAL = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+
+
+def write_groups(root, groups, files):
+    texts = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    for name, value in (texts | ({"proc/self/cgroup": groups} if groups else {})).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(f"{value}\n")
 
 
 @pytest.mark.parametrize(
@@ -22,14 +29,31 @@ PHYSICAL = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         pytest.param("0::/", {"memory.max": 7000}, 7000, id="container"),
         pytest.param("5:cpu:/x\n4:memory:/docker/1", {"memory/memory.limit_in_bytes": 7000}, 7000, id="version 1"),
         pytest.param("4:memory:/a", {"memory/a/memory.limit_in_bytes": 2**63 - 4096}, PHYSICAL, id="version 1, none"),
+        pytest.param("0::/a", {"a/memory.max": "max", "a/memory.high": 7000}, 7000, id="MemoryHigh"),
+        pytest.param("4:memory:/", {"memory/memory.stat": "hierarchical_memory_limit 7000"}, 7000, id="hidden parent"),
     ],
 )
 def test_memory_is_the_smallest_limit(tmp_path, groups, files, expected):
-    texts = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
-    for name, value in (texts | ({"proc/self/cgroup": groups} if groups else {})).items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{value}\n")
+    write_groups(tmp_path, groups, files)
     assert read_memory_bytes(tmp_path) == expected
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "expected"),
+    [
+        pytest.param("0::/", {}, 10_240, id="no limit"),
+        pytest.param(
+            "0::/a/b", {"a/memory.max": 7000, "a/memory.stat": "anon 900\nfile 6000\nshmem 100"}, 6000, id="2"
+        ),
+        pytest.param(
+            "4:memory:/", {"memory/memory.limit_in_bytes": 70, "memory/memory.stat": "total_rss 9"}, 61, id="1"
+        ),
+    ],
+)
+def test_free_memory_is_the_least_that_the_machine_and_the_groups_have_left(tmp_path, groups, files, expected):
+    write_groups(tmp_path, groups, files)
+    (tmp_path / "proc/meminfo").write_text("MemFree:  1 kB\nMemAvailable:  10 kB\n")
+    assert read_free_memory(tmp_path) == expected
 
 
 @pytest.mark.parametrize(("memory_mib", "is_small"), [(925, True), (1850, False)])
