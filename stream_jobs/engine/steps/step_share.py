@@ -157,11 +157,12 @@ class StepShare:
 
         is_urgent = bool(freed) or _extract_facts(before) != _extract_facts(self._progress)
         slots = {history.slot for history in keys.values()} | counted_slots | self.uncommitted.progress.keys()
-        if not (is_urgent or marks or counted_slots) and self._defer_commit(source.snapshot, changes, slots):
+        is_backfill = bool(counted_slots) or self._has_finished_backlog
+        if not (is_urgent or marks or is_backfill) and self._defer_commit(source.snapshot, changes, slots):
             return report
 
         has_changes = bool(changes or self.uncommitted)
-        if is_urgent or self._is_checkpoint_due(has_results=has_changes, is_backfill=bool(counted_slots)):
+        if is_urgent or self._is_checkpoint_due(has_results=has_changes, is_backfill=is_backfill):
             report.part.warning = self.save(source, changes, freed) or report.part.warning
         elif has_changes or marks or counted_slots:
             self._commit(source.snapshot, changes, marks, self._build_result_progress(slots))
@@ -190,6 +191,11 @@ class StepShare:
     @property
     def has_unsaved_progress(self) -> bool:
         return bool(self._unsaved) or self._has_new_commits
+
+    @property
+    def _has_finished_backlog(self) -> bool:
+        """Whether the last checkpoint has unread rows that are done now. `status` shows them until the next one."""
+        return not self._pending and any(stored.invalid for stored in self._stored.values())
 
     @property
     def _has_new_commits(self) -> bool:

@@ -57,6 +57,17 @@ def test_results_follow_the_commit_of_their_input_and_the_step_is_not_behind(har
     assert (count_committed(harness), read_status(harness).is_behind) == (3, False)
 
 
+def test_last_part_of_a_short_backfill_is_committed_and_the_step_is_not_behind(
+    harness: StepHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stream_jobs.engine.steps.feeding.PART_ROWS", 4)
+    harness.send(*range(6))
+
+    catch_up(harness.start(Totals().job, commit_delay_max_s=300))
+
+    assert (count_committed(harness), read_status(harness).is_behind) == (6, False)
+
+
 def test_results_that_a_final_table_reads_through_a_view_are_committed_at_once(harness: StepHarness) -> None:
     engine = start_with_three_results(harness, Totals().job)
     job = Job("billing")
