@@ -10,7 +10,14 @@ from __future__ import annotations
 import re
 
 from lake.query.macros.counter_macro import COUNTER_MACRO
-from lake.query.macros.series_spans import FINITE_NUMBER, is_unavailable, select_pieces, select_readings, select_spans
+from lake.query.macros.series_spans import (
+    FINITE_NUMBER,
+    NO_ROWS,
+    is_unavailable,
+    select_pieces,
+    select_readings,
+    select_spans,
+)
 
 __all__ = ["SERIES_COLUMNS", "SERIES_MACROS", "SERIES_VERSION", "uses_series_macros"]
 
@@ -57,7 +64,7 @@ def _fill(elapsed_us: str) -> str:
             ELSE error('fill is ''previous'' or ''linear'', not ' || coalesce(fill, 'NULL')) END"""
 
 
-_OPTIONS = "max_gap := NULL, timezone := NULL, since := NULL, until := NULL"
+_OPTIONS = f"max_gap := NULL, timezone := NULL, since := NULL, until := NULL, rows_again := '{NO_ROWS}'"
 
 SERIES_MACROS = (
     f"""CREATE MACRO resample(rows, every, fill := 'previous', {_OPTIONS}) AS TABLE

@@ -3,7 +3,7 @@
 Each device and name is one series. A *span* lasts from one of its readings to the next, and a *piece* is the part of a
 span within one window and within the period from `since` to `until`. The SQL refers to the macros' parameters `rows`,
 `every`, `max_gap`, `timezone`, `since` and `until`. Conditions on those are constant, so DuckDB's optimizer removes
-them.
+them. The macros of values that hold also have `rows_again`, which `lake/query/repeatable_inputs.py` sets.
 
 Guarantees: a piece depends only on the readings within `max_gap` of it, which the planner relies on.
 """
@@ -17,6 +17,7 @@ from lake.query.macros.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_c
 __all__ = [
     "FINITE_NUMBER",
     "GAP_US",
+    "NO_ROWS",
     "UNAVAILABLE_TEXTS",
     "is_unavailable",
     "select_pieces",
@@ -29,6 +30,8 @@ UNAVAILABLE_TEXTS = ("unavailable", "unknown")
 FINITE_NUMBER = "CASE WHEN isfinite(value::DOUBLE) THEN value::DOUBLE END"
 GAP_US = "epoch_us(coalesce(max_gap::INTERVAL, CASE WHEN since IS NOT NULL THEN INTERVAL 30 DAY END))"
 """The length of the longest span, or NULL for no limit. With `since` there is one, so that old rows are not read."""
+NO_ROWS = "edgewater_no_rows"
+"""The default of `rows_again`, which is an empty table."""
 
 _GAP = f"to_microseconds({GAP_US})"
 _SINCE = "since::TIMESTAMPTZ"
@@ -61,13 +64,10 @@ def select_readings(
         later_wins: The condition that of rows with equal times, the one that the device stored last counts.
         holds: The condition that a value holds until the next, so that no reading after the period matters.
     """
-    # A row with an unset clock would begin a span of decades.
-    rows = f"""
-        SELECT device, name, ts::TIMESTAMPTZ AS ts, {value} AS reading, {ends} AS is_end, {_ORDER},
-            epoch IS NOT NULL AND seq IS NOT NULL AS has_order
-        FROM (FROM query_table(rows) UNION ALL BY NAME SELECT {_OPTIONAL_COLUMNS} WHERE false)
-        WHERE ts IS NOT NULL AND unset_clock IS NULL"""
     last_time = f"CASE WHEN {holds} THEN {_UNTIL} ELSE {_UNTIL} + {_GAP} END"
+    rows = f"{_select_valid_rows('rows', value, ends)} AND ({last_time} IS NULL OR ts <= {last_time})"
+    if holds != "false":
+        rows = _skip_superseded_rows(rows, f"{_select_valid_rows('rows_again', value, ends)} AND {holds}")
 
     # Values that come from one row, such as an array's, have no order among them. A row that lacks the order of the
     # others was written by a transaction. It wins, as it does in `wide` and `latest`.
@@ -77,9 +77,33 @@ def select_readings(
                 WHEN bool_and(has_order) THEN arg_max_null(reading, ({_ORDER}, reading))
                 ELSE {merge}(CASE WHEN NOT has_order THEN reading END) END AS value
         FROM ({rows})
-        WHERE (reading IS NOT NULL OR is_end)
-            AND (since IS NULL OR ts >= {_SINCE} - {_GAP}) AND ({last_time} IS NULL OR ts <= {last_time})
         GROUP BY device, name, ts"""
+
+
+def _select_valid_rows(table: str, value: str, ends: str) -> str:
+    """Return a SELECT of the rows of `table` that count, from the longest span before the period on."""
+    # A row with an unset clock would begin a span of decades.
+    rows = f"""
+        SELECT device, name, ts::TIMESTAMPTZ AS ts, {value} AS reading, {ends} AS is_end, {_ORDER},
+            epoch IS NOT NULL AND seq IS NOT NULL AS has_order
+        FROM (FROM query_table({table}) UNION ALL BY NAME SELECT {_OPTIONAL_COLUMNS} WHERE false)
+        WHERE ts IS NOT NULL AND unset_clock IS NULL"""
+    return f"FROM ({rows}) WHERE (reading IS NOT NULL OR is_end) AND (since IS NULL OR ts >= {_SINCE} - {_GAP})"
+
+
+def _skip_superseded_rows(rows: str, rows_again: str) -> str:
+    """Return a SELECT of the `rows`, without those before each series' last time before the period in `rows_again`.
+
+    Finding that time needs neither a sort nor memory for the rows. A plain equality lets DuckDB apply a caller's
+    filter on `device` or `name` to both sides.
+    """
+    last_times = f"""
+        WITH {NO_ROWS} AS (SELECT NULL AS device, NULL AS name, NULL AS ts, NULL AS value WHERE false)
+        SELECT device, name, max(ts) AS last_ts FROM ({rows_again}) WHERE ts < {_SINCE} GROUP BY device, name"""
+    return f"""
+        SELECT candidate.* FROM ({rows}) candidate LEFT JOIN ({last_times}) held
+            ON candidate.device = held.device AND candidate.name = held.name
+        WHERE held.last_ts IS NULL OR candidate.ts >= held.last_ts"""
 
 
 def select_spans(readings: str, *, holds: str = "false") -> str:
