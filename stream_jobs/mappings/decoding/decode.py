@@ -65,7 +65,7 @@ def _allows_fast_path(rule: MappingRule) -> bool:
     """Return True if the rule stores the numbers of one object as they are, under names that no value changes."""
     splits_payload = rule.unpack or rule.items
     computes_names = rule.reading.fields or rule.prefix
-    has_special_times = rule.time_parts or rule.time_format or rule.keeps_old_times
+    has_special_times = rule.time_parts or rule.time_format
     return not (splits_payload or computes_names or has_special_times or rule.scales)
 
 
@@ -137,8 +137,10 @@ class MessageDecoder:
                 rule = route.rule
                 fields, readings, size = flat
                 device = route.device or self._resolve_device(rule, topic, fields.get)
-                at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us) if rule.time else None
-                return [DecodedItem(device, at_us or received_us, at_us is None, readings, (), size)]
+                at_us = None
+                if rule.time:
+                    at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us, rule.keeps_old_times)
+                return [DecodedItem(device, received_us if at_us is None else at_us, at_us is None, readings, (), size)]
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
@@ -284,7 +286,8 @@ class MessageDecoder:
             ]
 
         if rule.time and rule.time in columns.fields:
-            times_us, untimed = parse_times_us(columns.fields[rule.time], rule.timezone, received_us)
+            times = columns.fields[rule.time]
+            times_us, untimed = parse_times_us(times, rule.timezone, received_us, rule.keeps_old_times)
         else:
             times_us = [*received_us]
             untimed = [*range(len(devices))]

@@ -6,7 +6,8 @@ elements of an array and the records of a Kafka topic mostly have the same field
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: SHAPES_MAX sets of fields are cached, and a payload that is one object has at most PAYLOAD_BYTES_MAX.
+Limits: the cache takes about CACHED_BYTES_MAX of memory (see `cache_budget.py`), and a payload that is one object has
+at most PAYLOAD_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -18,11 +19,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater.errors import RejectError
+from edgewater.limits import MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+
+from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["FlatJsonReader", "ObjectColumns"]
 
-SHAPES_MAX = 1024
+CACHED_BYTES_MAX = 32 * MIB
 PAYLOAD_BYTES_MAX = 4096
 _EXACT_FLOAT_LIMIT = float(1 << 53)
 _NUMBERS = (float, int, bool)
@@ -70,6 +74,7 @@ class FlatJsonReader:
         self._value_field = value_field
         self._read = read
         self._shapes: dict[tuple[object, ...], _ObjectLayout] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._shapes])
 
     def read(self, payload: bytes, reading: str) -> tuple[dict[str, Any], dict[str, float], int] | None:
         """Return the object, its readings and their size in a batch, or None if the fast path does not apply."""
@@ -143,8 +148,9 @@ class FlatJsonReader:
     def _get_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
         key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
         layout = self._shapes.get(key)
-        if layout is None and len(self._shapes) < SHAPES_MAX:
+        if layout is None and self._budget.admit():
             layout = self._shapes[key] = self._compute_layout(value, reading)
+            self._budget.charge(ENTRY_BYTES + measure_bytes(key) + measure_bytes(layout))
         return layout or _UNSUPPORTED
 
     def _compute_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:

@@ -188,21 +188,19 @@ class LineDecoder:
         time_us = self._to_time_us(timestamp, precision)
         if precision and timestamp is not None:
             point["timestamp"] = timestamp * PRECISIONS_NS[precision]  # A column or a name may use it.
-        items = self._decode_point(topic, point, len(line), line, time_us, received_us)
+        items = self._decode_point(topic, point, line, time_us, received_us)
         if time_us is None and items:
             self._check_time_of_receipt(timestamp, precision, line)
         return items
 
-    def decode_point(self, topic: str, point: dict[str, Any], size: int, time_us: int) -> list[DecodedItem]:
-        """Return the items of a point that was read from `size` bytes of another format, such as InfluxDB's CSV."""
-        return self._decode_point(topic, point, size, None, time_us, time_us)
+    def decode_point(self, topic: str, point: dict[str, Any], time_us: int) -> list[DecodedItem]:
+        """Return the items of a point that was read from another format, such as InfluxDB's CSV."""
+        return self._decode_point(topic, point, None, time_us, time_us)
 
     def _decode_point(
-        self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
+        self, topic: str, point: dict[str, Any], line: bytes | None, time_us: int | None, received_us: int
     ) -> list[DecodedItem]:
-        if self._series is not None and (
-            item := self._series.read_point(topic, point, size, line, time_us, received_us)
-        ):
+        if self._series is not None and (item := self._series.read_point(topic, point, line, time_us, received_us)):
             return [item]
 
         at_us = received_us if time_us is None else time_us

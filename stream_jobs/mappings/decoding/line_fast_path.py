@@ -6,14 +6,16 @@ line with one number, as InfluxDB exports them, is then not even parsed: all of 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: series are cached until their topics and first lines have CACHED_BYTES_MAX together.
+Limits: the cache takes about CACHED_BYTES_MAX of memory (see `cache_budget.py`). Series share the tags and the names
+that they have in common, so that is enough for 75,000 hosts or more.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from sys import getsizeof
+from typing import Any, NamedTuple, TypeVar
 
 from edgewater.limits import MIB, STRING_BYTES_MAX
 from edgewater.protocol.reading_values import convert_declared_string
@@ -22,14 +24,13 @@ from edgewater.protocol.time_units import guess_time_unit
 from stream_jobs.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
 
+from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES, DecodedItem
 from .payload_times import VALID_FROM_US, VALID_UNTIL_US
 
 __all__ = ["SeriesCache", "can_cache_series"]
 
-CACHED_BYTES_MAX = 2 * MIB
-_MISSED_BYTES_MAX = 10 * CACHED_BYTES_MAX
-"""A full cache starts anew after this much, because series come and go, as those of containers do."""
+CACHED_BYTES_MAX = 48 * MIB
 _EXACT_FLOAT_LIMIT = 1 << 53
 _STRING_CHARACTERS_MAX = STRING_BYTES_MAX // 4
 _UNIT_NS_BY_DIGITS = [PRECISIONS_NS[guess_time_unit(10**digits // 10)] for digits in range(20)]
@@ -44,6 +45,7 @@ _LINE_END = re.compile(
     re.VERBOSE,
 )
 
+_Part = TypeVar("_Part", bound=str | tuple[object, ...])
 DecodePoint = Callable[[str, dict[str, Any]], list[DecodedItem]]
 """The general path, which takes (topic, point). It returns no items if the mapping rejects the point."""
 
@@ -76,7 +78,8 @@ class SeriesCache:
         self._layouts: dict[tuple[object, ...], SeriesLayout | None] = {}
         self._known_lines: dict[tuple[str, bytes], tuple[str, str, int]] = {}
         """Maps a topic and a line up to its number to the device, the reading's name and its size in a batch."""
-        self._bytes = 0
+        self._shared_parts: dict[Any, Any] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._layouts, self._known_lines, self._shared_parts])
 
     def read_line(self, topic: str, line: bytes, precision: str, received_us: int) -> DecodedItem | None:
         """Return the item of a line with one number and a valid time or none, if `read_point()` has seen its like."""
@@ -96,17 +99,17 @@ class SeriesCache:
         return None  # What becomes of an invalid time depends on the source.
 
     def read_point(
-        self, topic: str, point: dict[str, Any], size: int, line: bytes | None, time_us: int | None, received_us: int
+        self, topic: str, point: dict[str, Any], line: bytes | None, time_us: int | None, received_us: int
     ) -> DecodedItem | None:
-        """Return the item of a point that took `size` bytes. `line` is its text, unless it has another format."""
+        """Return the item of a point. `line` is its text, unless it has another format."""
         fields = point["fields"]
         key = (topic, point["name"], *point["tags"].items(), *fields)
         layout = self._layouts.get(key)
-        if layout is None and key not in self._layouts and self._reserve(len(topic) + size):
-            layout = self._layouts[key] = self._compute_layout(topic, point)
+        if layout is None and key not in self._layouts and self._budget.admit():
+            layout = self._add_layout(key, topic, point)
             # In a line with one field that is not a string, the value follows the last `=`.
             if layout is not None and line is not None and [*map(type, fields.values())] in ([float], [int]):
-                self._known_lines[topic, line.rpartition(b"=")[0]] = (layout.device, layout.fields[0][0], layout.bytes)
+                self._add_known_line(topic, line.rpartition(b"=")[0], layout)
 
         if layout is None:
             return None
@@ -140,14 +143,23 @@ class SeriesCache:
             return None  # The general path splits a large item, and drops an empty one.
         return DecodedItem(layout.device, time_us, time_received, numbers, (), size, texts)
 
-    def _reserve(self, size: int) -> bool:
-        """Return True if the cache has room for another series."""
-        if self._bytes >= _MISSED_BYTES_MAX:
-            self._layouts.clear()
-            self._known_lines.clear()
-            self._bytes = 0
-        self._bytes += size
-        return self._bytes <= CACHED_BYTES_MAX
+    def _add_layout(self, key: tuple[Any, ...], topic: str, point: dict[str, Any]) -> SeriesLayout | None:
+        layout = self._layouts[tuple(map(self._share, key))] = self._compute_layout(topic, point)
+        self._budget.charge(ENTRY_BYTES + getsizeof(key) + getsizeof(layout))
+        return layout
+
+    def _add_known_line(self, topic: str, start: bytes, layout: SeriesLayout) -> None:
+        key = (self._share(topic), start)
+        series = self._known_lines[key] = (layout.device, layout.fields[0][0], layout.bytes)
+        self._budget.charge(ENTRY_BYTES + getsizeof(key) + getsizeof(start) + getsizeof(series))
+
+    def _share(self, part: _Part) -> _Part:
+        """Return the cache's one copy of a string, or of a tuple of strings or of their pairs."""
+        shared: _Part | None = self._shared_parts.get(part)
+        if shared is None:
+            shared = self._shared_parts[part] = part
+            self._budget.charge(ENTRY_BYTES + measure_bytes(part))
+        return shared
 
     def _compute_layout(self, topic: str, point: dict[str, Any]) -> SeriesLayout | None:
         """Decode a point whose values are the fields' indexes, which reveals the field behind each reading."""
@@ -158,4 +170,4 @@ class SeriesCache:
             return None
         item = items[0]
         pairs = tuple((name, fields[int(index)]) for name, index in item.readings.items())
-        return SeriesLayout(item.device, pairs, item.bytes)
+        return SeriesLayout(self._share(item.device), self._share(pairs), item.bytes)

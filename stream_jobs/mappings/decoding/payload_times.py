@@ -89,8 +89,11 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
     A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
     the result is the latest occurrence that had started when the message was received.
     """
-    if type(value) is int and VALID_FROM_US <= value * 1000 < VALID_UNTIL_US:
-        return value * 1000  # most devices count milliseconds
+    if type(value) is int:  # Most devices count milliseconds or seconds.
+        if VALID_FROM_US <= value * 1000 < VALID_UNTIL_US:
+            return value * 1000
+        if VALID_FROM_US <= value * 1_000_000 < VALID_UNTIL_US:
+            return value * 1_000_000
 
     parsed_us = None
     if isinstance(value, str):
@@ -132,7 +135,9 @@ def parse_formatted_time_us(
     return parse_time_us(parsed_time.isoformat(), timezone, received_us, keeps_old_times)
 
 
-def parse_times_us(values: Sequence[Any], timezone: str, received_us: Sequence[int]) -> tuple[list[int], list[int]]:
+def parse_times_us(
+    values: Sequence[Any], timezone: str, received_us: Sequence[int], keeps_old_times: bool = False
+) -> tuple[list[int], list[int]]:
     """Apply `parse_time_us()` to each value, and use the time of receipt for an invalid one.
 
     Return the times, and the indexes of the invalid values.
@@ -151,7 +156,8 @@ def parse_times_us(values: Sequence[Any], timezone: str, received_us: Sequence[i
                 times_us = [*map(round, times_us)]
             return times_us, []
 
-    parsed = [parse_time_us(value, timezone, at_us) for value, at_us in zip(values, received_us, strict=True)]
-    times_us = [time_us or at_us for time_us, at_us in zip(parsed, received_us, strict=True)]
+    pairs = zip(values, received_us, strict=True)
+    parsed = [parse_time_us(value, timezone, at_us, keeps_old_times) for value, at_us in pairs]
+    times_us = [at_us if time_us is None else time_us for time_us, at_us in zip(parsed, received_us, strict=True)]
     invalid_indexes = [index for index, time_us in enumerate(parsed) if time_us is None]
     return times_us, invalid_indexes

@@ -253,7 +253,7 @@ class MappedFile:
 
         lines = self._decoder.lines
         if message.point is not None:
-            return lines.decode_point(self._topic, message.point, len(message.text), message.time_us)
+            return lines.decode_point(self._topic, message.point, message.time_us)
         if self._precision:
             return lines.decode_line(self._topic, message.payload, self._precision, _NEVER_RECEIVED_US)
 
@@ -267,8 +267,9 @@ class MappedFile:
             return items
 
         items = self._decoder.decode(message.topic, message.payload, _NEVER_RECEIVED_US)
-        if any(item.time_received for item in items):
-            raise DecodeError(UNTIMED)
+        for item in items:
+            if item.time_received:
+                raise DecodeError(UNTIMED)
         if items and self._mapping.rules[0].timezone != "UTC" and self._mapping.format != "sparkplug":
             items = self._resolve_repeated_hour(message, items)
         return items

@@ -6,7 +6,9 @@ Limits: a message may span lines, so the file is read in windows, and no message
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from edgewater.errors import SettingsError
 from edgewater.file_formats.reading.text_lines import INFLUX_DDL
@@ -19,7 +21,7 @@ __all__ = ["Message", "find_timestamps", "read_line_protocol", "read_recording"]
 WINDOW_BYTES = MIB
 
 
-class Message(NamedTuple):
+class Message(msgspec.Struct):
     """A line of line protocol, a point with its time, a recorded topic and payload, or else an error.
 
     `line` is the number of its first line.
@@ -89,7 +91,8 @@ def read_line_protocol(lines: Iterable[str]) -> Iterator[Message]:
 def read_recording(lines: Iterable[str], *, is_hex: bool) -> Iterator[Message]:
     """Yield a message for each topic and payload; see `learning/recorded_messages.py`."""
     for number, message in _split_in_windows(lines, lambda window: _split_recording(window, is_hex=is_hex)):
-        yield message._replace(line=number)
+        message.line = number
+        yield message
 
 
 def _split_recording(window: list[bytes], *, is_hex: bool) -> Iterator[tuple[int, Message]]:

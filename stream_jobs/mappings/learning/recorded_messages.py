@@ -11,7 +11,10 @@ import re
 from collections.abc import Iterator
 from itertools import takewhile
 
+import msgspec
+
 from edgewater.errors import SettingsError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .inference import SampledMessage
 
@@ -20,6 +23,7 @@ __all__ = ["parse_hex", "parse_recorded_message", "parse_recording"]
 _CONTINUED_LINES_MAX = 5000
 _LINE_PROTOCOL = re.compile(rb"(?:\\ |[^\s\"{\[])+ (?:\\ |[^\s=,\"{\[])+=\S.*")
 _DOCUMENT = re.compile(rb'([^"={\[]*?) ([{\[].*|".*")', re.DOTALL)
+_PLAIN_DOCUMENT = re.compile(rb'([^ "={\[]++) ([{\[].*)', re.DOTALL)
 _LEVEL_AFTER_SPACE = re.compile(rb'(\S+(?: +[^\s"={\[]+)*? +(?![\d/]+\s)[^\s"={\[]*\w/\w\S*) (\S+)')
 _JSON_LINE = re.compile(rb'\s|["{}\[\]]|[-\d.]+,?\Z')
 
@@ -53,6 +57,8 @@ def parse_recorded_message(lines: list[bytes], index: int, place: str, *, is_hex
         topic, payload = _parse_object(line, place)
     elif is_hex:
         topic, _, payload = line.rpartition(b" ") if b" " in line else (line, b"", b"")
+    elif (match := _PLAIN_DOCUMENT.fullmatch(line)) and _is_strict_json(match[2]):
+        topic, payload = match.groups()  # The usual line needs none of the guesses below.
     else:
         topic, payload = _split_line(line)
         continued = _count_continued_lines(payload, lines, index + 1)
@@ -87,6 +93,15 @@ def _split_line(line: bytes) -> tuple[bytes, bytes]:
     if match := re.fullmatch(rb"(\S+(?: [^\W\d]\w*)+) ([-+]?[\d.]+|true|false|ON|OFF)", line):
         return match[1], match[2]
     return topic, payload
+
+
+def _is_strict_json(text: bytes) -> bool:
+    """Like `_is_json()` and several times faster, but return False for NaN and other extensions."""
+    try:
+        msgspec.json.decode(text)
+    except DECODE_ERRORS:
+        return False
+    return True
 
 
 def _is_json(text: bytes) -> bool:

@@ -7,7 +7,7 @@ import pytest
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.decoding import line_fast_path
-from stream_jobs.mappings.decoding.line_decoder import SEPARATE_LETTERS_MAX
+from stream_jobs.mappings.decoding.line_decoder import SEPARATE_LETTERS_MAX, LineDecoder
 from stream_jobs.mappings.formats.line_protocol import find_line_precision, split_lines
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
@@ -173,13 +173,30 @@ def test_column_names_a_field_or_tag_as_the_line_has_it():
 
 
 def test_full_cache_stays_bounded_and_takes_new_series_later(monkeypatch):
-    monkeypatch.setattr(line_fast_path, "CACHED_BYTES_MAX", 200)
-    monkeypatch.setattr(line_fast_path, "_MISSED_BYTES_MAX", 2000)
+    monkeypatch.setattr(line_fast_path, "CACHED_BYTES_MAX", 10_000)
     decoder = make_decoder(MQTT)
     lines = [b"m,host=a,id=%d f=1" % number for number in range(100, 150)]
     decoder.decode("t", b"\n".join(lines), RECEIVED_US)
     cache = decoder.lines._series
-    assert sum(cache.read_line("t", line, "", 0) is not None for line in lines) == 10
+    assert 5 <= sum(cache.read_line("t", line, "", 0) is not None for line in lines) <= 15
 
-    decoder.decode("t", b"\n".join([lines[-1]] * 100), RECEIVED_US)
+    decoder.decode("t", b"\n".join([lines[-1]] * 150), RECEIVED_US)
     assert cache.read_line("t", lines[-1], "", 0) is not None
+
+
+def test_long_lines_of_many_hosts_are_mapped_once_each(monkeypatch):
+    decoder = make_decoder(MQTT)
+    fields = ",".join(f"usage_{number}=12.34567890123456789{'0' * 200}" for number in range(10))
+    lines = [f"cpu,host=server-{number} {fields}".encode() for number in range(1200)]
+    first = [decoder.decode("t", line, RECEIVED_US) for line in lines]
+    assert decoder.lines._series._budget._bytes / len(lines) * 75_000 < line_fast_path.CACHED_BYTES_MAX
+
+    monkeypatch.delattr(LineDecoder, "_apply_mapping")
+    assert [decoder.decode("t", line, RECEIVED_US) for line in lines] == first
+
+
+def test_json_of_many_topics_that_name_their_readings_is_mapped_once_each(monkeypatch):
+    decoder = make_decoder('topic = "#"\ndevice = "plant"\nreading = "{0}"\nvalue = "v"')
+    monkeypatch.delattr(type(decoder), "decode_value")
+    for number in range(1200):
+        assert read_values(decoder, f"tag{number}", b'{"v": 1}') == {f"tag{number}": 1}
