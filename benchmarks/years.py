@@ -31,7 +31,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
-from benchmarks.support.measure import median, row
+from benchmarks.support.measure import median, row, run_measured
 from benchmarks.support.reference_lake import SERIES, ReferenceLake
 
 DEVICES = 100
@@ -49,24 +49,13 @@ _COMMON_QUERIES = {
     "sum(sum) / sum(count) AS mean FROM readings_1h GROUP BY ALL) GROUP BY ALL": SERIES,
 }
 """The number of rows that each query must return. The first shows what starting the process costs."""
-_REPORT_USAGE = """
-import os, sys
-_, status, usage = os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)
-print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024 / 1e6)
-sys.exit(os.waitstatus_to_exitcode(status))
-"""
-"""A process inherits its parent's peak memory, so the command is started by this small program."""
 
 
 def run_query_command(place: Path, sql: str) -> tuple[int, float, float]:
     """Run `edgewater query`, and return its number of rows, its CPU seconds and its peak memory in MB."""
     command = [sys.executable, "-m", "edgewater", "query", "--dir", str(place), "--format", "json", sql]
-    done = subprocess.run(
-        [sys.executable, "-c", _REPORT_USAGE, *command], stdout=subprocess.PIPE, text=True, check=True
-    )
-    *rows, usage = done.stdout.splitlines()
-    cpu_s, peak_mb = map(float, usage.split())
-    return len(rows), cpu_s, peak_mb
+    rows, usage = run_measured(command)
+    return len(rows), usage.cpu_s, usage.peak_mb
 
 
 def measure_common_queries(place: Path, runs: int) -> bool:

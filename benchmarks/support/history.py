@@ -55,18 +55,23 @@ Period = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Sensor:
-    """One series. `measure` returns its numbers or texts at the given Unix seconds."""
+    """One series. `measure` returns its numbers or texts at the given Unix seconds.
+
+    The history lacks the rows from `offline_from_s` on, so that a benchmark can deliver them late.
+    """
 
     device: str
     name: str
     interval_s: int
     measure: Callable[[Times], npt.NDArray[np.generic]]
     is_text: bool = False
+    offline_from_s: float = math.inf
 
     def list_messages(self, period: Period) -> npt.NDArray[np.int64]:
         """Return the numbers of the messages in the period. Message n is sent within a second after n intervals."""
         start_s, end_s = period
-        return np.arange(math.ceil(start_s / self.interval_s), math.ceil(end_s / self.interval_s))
+        last_s = min(end_s, self.offline_from_s)
+        return np.arange(math.ceil(start_s / self.interval_s), math.ceil(last_s / self.interval_s))
 
     def build_rows(self, period: Period, row: int = 0) -> pa.Table:
         """Return the rows that a mapping would have stored. `row` is the reading's place in its message."""
@@ -149,7 +154,9 @@ def plan_files(commits: int, rows_per_commit: int) -> list[list[range]]:
 
     def add_file(name: int, runs: list[range]) -> None:
         rows = sum(len(run) for run in runs) * rows_per_commit
-        contents[FileStats(f"{name:09}", rows * _BYTES_PER_ROW, rows)] = runs
+        low_us = runs[0].start * COMMIT_INTERVAL_S * 1_000_000
+        high_us = runs[-1].stop * COMMIT_INTERVAL_S * 1_000_000 - 1
+        contents[FileStats(f"{name:09}", rows * _BYTES_PER_ROW, rows, low_us, high_us)] = runs
 
     for commit in range(commits):
         add_file(commit, [range(commit, commit + 1)])

@@ -2,17 +2,39 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import re
 import statistics
+import subprocess
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["Cost", "Meter", "Usage", "descendants", "group_usage", "median", "percentile", "row", "usage"]
+__all__ = [
+    "Cost",
+    "Meter",
+    "TreeMeter",
+    "Usage",
+    "descendants",
+    "group_usage",
+    "median",
+    "percentile",
+    "row",
+    "run_measured",
+    "usage",
+]
 
 _TICKS = os.sysconf("SC_CLK_TCK")
+_REPORT_USAGE = """
+import os, sys
+_, status, usage = os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)
+print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024 / 1e6)
+sys.exit(os.waitstatus_to_exitcode(status))
+"""
+"""A process inherits its parent's peak memory, so a measured command is started by this small program."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +106,45 @@ class Meter:
             before, now = self._before[part], self._read(pid)
             found[part] = Cost(now.cpu_s - before.cpu_s, now.peak_mb, now.pss_mb, now.pss_mb - before.pss_mb)
         return found
+
+
+class TreeMeter:
+    """Measures a process and all below it, including the CPU time of those that end in the meantime."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self._before_s = 0.0
+
+    def restart(self) -> None:
+        """Count from now on, and not from the start of the process."""
+        self._before_s += self.read().cpu_s
+        for pid in (self._pid, *descendants(self._pid)):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                Path(f"/proc/{pid}/clear_refs").write_text("5")  # This resets the peak to the present memory.
+
+    def read(self) -> Usage:
+        """Return the CPU time of all processes, and the peak of the largest that still runs."""
+        pids = [self._pid, *descendants(self._pid)]
+        ticks = 0
+        for pid in pids:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+                ticks += sum(map(int, fields[11:15]))  # These are its user and system time, and its ended children's.
+        return Usage(ticks / _TICKS - self._before_s, max(usage(pid).peak_mb for pid in pids))
+
+
+def run_measured(
+    command: Sequence[str], cwd: Path | None = None, env: Mapping[str, str] | None = None
+) -> tuple[list[str], Usage]:
+    """Run a command that must succeed. Return the lines of its output, and its CPU time and peak memory."""
+    launcher = [sys.executable, "-c", _REPORT_USAGE, *command]
+    done = subprocess.run(launcher, cwd=cwd, env=env, stdout=subprocess.PIPE, text=True, check=False)
+    *lines, figures = done.stdout.splitlines()
+    if done.returncode:
+        raise RuntimeError(f"{command} ended with status {done.returncode}: {lines}")
+
+    cpu_s, peak_mb = map(float, figures.split())
+    return lines, Usage(cpu_s, peak_mb)
 
 
 def percentile(values: Sequence[float], share: float) -> float:

@@ -49,6 +49,7 @@ BENCHMARKS = [
     ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
     ("alarms.py", [], "each alarm came once"),
     ("years.py", [], "each hour has its readings"),
+    ("old_site.py", ["--only", "upkeep", "logs"], "every answer agrees with the history"),
     ("jobs.py", [], "every program has counted every message"),
 ]
 WITHOUT_QUICK = [
