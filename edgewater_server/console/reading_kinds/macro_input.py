@@ -3,7 +3,7 @@
 A year of a fast sensor has too many rows for a macro, and they may have expired. So numbers come from `readings_1m`:
 the first and the last of each minute. Raw rows are added for the minutes that these two do not describe, such as one
 with a restart. While a counter only rises or a state stays the same, most minutes are skipped too. The month around
-the range only provides context, for which two numbers an hour are enough.
+the range only provides context, for which a counter needs two numbers an hour, and a state only its last report.
 
 Limits: once raw rows have expired, what happened between a minute's first and last number is not seen.
 """
@@ -69,7 +69,8 @@ def select_counter_rows(snapshot: InternalSnapshot, series: Series, period: Peri
     has_fall = "opening.value != lowest OR closing.value != highest"
     stretch = _round_down("minute", str(_choose_stretch(snapshot, period)))
     is_inside = f"minute >= {format_time(period.start_s)} AND minute < {format_time(period.end_s)}"
-    minutes = _select_minutes(series.build_filter("minute", start_s, end_s), f"{stretch}, {is_inside}", _ONLY_RISES)
+    partials = _select_partials(series, start_s, end_s)
+    minutes = _select_minutes(partials, f"{stretch}, {is_inside}", _ONLY_RISES)
     return _select_numbers(series, minutes, detail, has_fall)
 
 
@@ -100,7 +101,7 @@ def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period
     hour = _round_down("minute", "3600")
     stretch = f"{hour}, minute >= {format_time(period.start_s)}"
     is_calm = f"{_STAYS} AND NOT {has_text(hour, '3600')}"
-    minutes = _select_minutes(series.build_filter("minute", start_s, period.end_s), stretch, is_calm)
+    minutes = _select_minutes(_select_state_minutes(series, start_s, period), stretch, is_calm)
     numbers = _select_numbers(series, minutes, detail, f"lowest != highest OR {has_text('slot', '60')}")
     return f"""FROM ({numbers})
         UNION ALL BY NAME SELECT device, name, {_POSITION}, value AS text {texts}
@@ -119,11 +120,24 @@ def _select_columns(snapshot: InternalSnapshot, series: Series, start_s: float, 
     return f"FROM ({values}) WHERE unset_clock IS NULL AND {series.build_filter('ts', start_s, end_s)}"
 
 
-def _select_minutes(row_filter: str, stretch: str, is_calm: str) -> str:
-    """Return a SELECT of the minutes' partial rows, without the calm ones inside of each `stretch` of time."""
+def _select_partials(series: Series, start_s: float, end_s: float) -> str:
+    return f"""FROM {_MINUTES}_partials WHERE "count" > 0 AND {series.build_filter("minute", start_s, end_s)}"""
+
+
+def _select_state_minutes(series: Series, start_s: float, period: Period) -> str:
+    """Return a SELECT of the partial rows from each series' last minute with a state before the period on."""
+    last_minutes = f"""SELECT device, name, max(minute) AS last_minute
+        FROM ({_select_partials(series, start_s, period.start_s)})
+        WHERE last_ts < {format_time(period.start_s)} AND isfinite("last") GROUP BY device, name"""
+    return f"""FROM ({_select_partials(series, start_s, period.end_s)}) LEFT JOIN ({last_minutes}) USING (device, name)
+        WHERE last_minute IS NULL OR minute >= last_minute"""
+
+
+def _select_minutes(partials: str, stretch: str, is_calm: str) -> str:
+    """Return a SELECT of the minutes' `partials`, without the calm ones inside of each `stretch` of time."""
     # The partial rows of late readings overlap with others, and their order says nothing then.
     is_in_order = "lag(last_ts) OVER stretch < first_ts AND last_ts < lead(first_ts) OVER stretch"
-    return f"""FROM {_MINUTES}_partials WHERE "count" > 0 AND {row_filter}
+    return f"""FROM ({partials})
         WINDOW stretch AS (PARTITION BY device, name, {stretch} ORDER BY first_ts)
         QUALIFY ({is_in_order} AND {is_calm}) IS NOT TRUE"""
 

@@ -18,6 +18,8 @@ from edgewater_server.console.dashboards.fleet import FleetReader
 from edgewater_server.console.dashboards.panels import query_dashboard
 from edgewater_server.console.dashboards.view import View
 from edgewater_server.console.reading_kinds.device_page import query_counters_and_states
+from edgewater_server.console.reading_kinds.macro_input import Series, select_state_rows
+from edgewater_server.console.reading_kinds.periods import Period
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
@@ -250,6 +252,18 @@ def test_states_from_before_the_range_hold_until_now_also_in_a_full_chart(tmp_pa
     (chart,) = query(tmp_path, [STEPS], 3 * DAY_S, 4 * DAY_S, now_s=3 * DAY_S + 5 * HOUR_S)
     assert [history["durations"] for history in chart["states"]] == [[("FAULT", 5 * HOUR_S)]] * 12
     assert chart["more"] == 1
+
+
+def test_state_takes_only_its_last_minute_from_the_month_before_the_range(tmp_path) -> None:
+    busy = [(hour * HOUR_S, hour % 3) for hour in range(240)]
+    busy += [(240 * HOUR_S - 60, float("inf")), (240 * HOUR_S + 40, 7)]
+    write(tmp_path, make_rows("busy", "mode", busy) + make_rows("quiet", "mode", [(0, 4), (60, 5)]))
+    period = Period(START_S + 10 * DAY_S + 30, START_S + 11 * DAY_S, is_open=False)
+    with open_commits(tmp_path) as commits:
+        snapshot = commits.snapshot()
+        rows = select_state_rows(snapshot, Series([("busy", "mode"), ("quiet", "mode")]), period)
+        values = snapshot.query(f"SELECT DISTINCT ts, value FROM ({rows}) WHERE isfinite(value) ORDER BY ts").arrow()
+    assert values["value"].to_pylist() == [5, 2, 7]
 
 
 def test_number_does_not_hold_through_an_expired_unavailable(tmp_path) -> None:
