@@ -7,7 +7,7 @@ from functools import partial
 
 from lake.derived.progress import SLOTS, Progress
 from lake.derived.slicing import find_uncommitted_region
-from lake.transaction_log.regions import clip_region, merge_spans
+from lake.transaction_log.regions import Region, clip_region, merge_spans
 
 from .history import History
 from .retention import group_slots
@@ -16,13 +16,21 @@ from .status import combine_progress
 from .step_input import StepInput, create_history
 from .verification import verify_keys
 
-__all__ = ["find_backlog", "find_history", "read_step_progress"]
+__all__ = ["find_backlog", "find_history", "find_unprocessed_region", "read_step_progress"]
 
 
 def read_step_progress(source: StepInput) -> Progress:
     """Return the progress that all slots of the step have reached."""
     store = source.snapshot.progress
     return combine_progress([store.read_progress(source.step.id, slot) or Progress() for slot in range(SLOTS)])
+
+
+def find_unprocessed_region(source: StepInput, progress: Progress) -> Region:
+    """Return where the step's input may have changed since `progress` was reached."""
+    snapshot = source.snapshot
+    committed = source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed))
+    uncommitted = source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
+    return merge_spans((*committed, *uncommitted, *progress.provisional))
 
 
 def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
@@ -35,14 +43,7 @@ def find_backlog(source: StepInput, job_id: str, end_us: int) -> dict[str, int]:
     if progress.definition != source.definition or end_us <= progress.horizon:
         return {}
 
-    changed = merge_spans(
-        (
-            *source.slicer.find_affected(lambda table: snapshot.journal.find_changes(table, progress.processed)),
-            *source.slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table)),
-            *progress.provisional,
-        )
-    )
-
+    changed = find_unprocessed_region(source, progress)
     starts = {}
     for horizon, slots in group_slots(snapshot.progress, source.step.id, range(SLOTS)).items():
         histories = load_histories(source, StateTable(job_id, source.step.id), slots, horizon)

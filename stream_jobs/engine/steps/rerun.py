@@ -4,7 +4,7 @@ Each key starts from its checkpoint at the retention horizon, if it has one, so 
 
 Guarantees: progress is appended to a journal file part by part, so an interrupted rerun of the same job resumes where
 it stopped. The new results, dead letters and checkpoints replace the old ones in one transaction. The live job then
-processes the rows that have changed since the rerun began.
+processes the rows that have changed since the rerun began, so what it wrote for them is not reported as a change.
 
 Limits: the journal has all results, uncompressed. Memory holds the checkpoints and the failed rows.
 """
@@ -46,7 +46,7 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from stream_jobs.jobs.state_store import TOMBSTONE
 
-from .backlog import find_backlog, find_history
+from .backlog import find_backlog, find_history, find_unprocessed_region
 from .feeding import Feeder, Timing
 from .history import UNKNOWN, History
 from .local_runner import LocalRunner
@@ -130,10 +130,13 @@ class Rerun:
 
         for entry, place in read_entries(journal, self._identity):
             self._apply(entry, place)
+        self._is_resumed = any(self._shares.values())
+        self._input_snapshot = snapshot
+        """The snapshot whose rows were processed last. Later ones have results of rows that the rerun has not seen."""
 
     def compute(self, on_progress: Callable[[int], None] = lambda _: None) -> None:
         """Process the remaining rows. After each part, call `on_progress` with the total number of rows done."""
-        snapshot = self._take_snapshot()
+        snapshot = self._input_snapshot = self._take_snapshot()
         for source in self._list_sources(snapshot):
             check_step_input(source.step, source.plan, read_retentions(snapshot.progress, source.plan.tables))
             self._backlog[source.step.id] = find_backlog(source, self._job_id, self._since)
@@ -145,16 +148,17 @@ class Rerun:
                 self._feed(source, slots, on_progress)
 
     def iter_changes(self) -> Iterator[tuple[str, Iterator[Difference]]]:
-        """Yield the name of each table, and what `commit()` would change in it, period by period."""
-        for source in self._list_sources(self._take_snapshot()):
-            ranges = self._list_ranges(source)
+        """Yield the name of each table, and how the results of the processed rows change, period by period."""
+        for source in self._list_sources(self._input_snapshot):
+            ends = self._find_unseen_starts(source)
+            ranges = [(key, start, min(end, ends.get(key, end))) for key, start, end in self._list_ranges(source)]
             for table in source.step.tables:
                 yield table, self._build_rewrite(source, table, ranges).compare(ranges)
 
     def compare_letters(self) -> LetterChanges:
-        """Return what `commit()` would do to the dead letters of the steps."""
+        """Return what `commit()` would do to the dead letters of the processed rows."""
         changes = LetterChanges()
-        for source in self._list_sources(self._take_snapshot()):
+        for source in self._list_sources(self._input_snapshot):
             letters = self._build_letters(source)
             changes.failing += letters.select(["step_table", "payload", "reason"]).to_pylist()
             times = letters[ROW_TS_COLUMN].cast(pa.int64()).to_pylist()
@@ -164,7 +168,10 @@ class Rerun:
             for key, start, end in self._list_ranges(source):
                 ranges.setdefault(key, []).append(range(start, end))
 
+            ends = self._find_unseen_starts(source)
             for letter_id, (key, time_us) in StepLetters(source, self._job_id).locate().items():
+                if time_us >= ends.get(key, AFTER_ALL):
+                    continue
                 if failing[key, time_us]:
                     failing[key, time_us] -= 1
                 elif any(time_us in times_us for times_us in ranges.get(key, ())):
@@ -349,6 +356,20 @@ class Rerun:
                 start = owner.starts.get(key, owner.progress.horizon)
                 ranges.append((key, max(start, backlog.get(key, self._since)), AFTER_ALL))
         return ranges
+
+    def _find_unseen_starts(self, source: StepInput) -> dict[str, int]:
+        """Return where the rows begin that came during an interruption and are left to the live job, by key."""
+        if not self._is_resumed:
+            return {}
+
+        starts = {}
+        for slots, share in self._shares[source.step.id].items():
+            region = clip_region(find_unprocessed_region(source, share.progress), share.progress.horizon)
+            for key, first_us in (source.find_first_times(region) if region else {}).items():
+                history = share.histories.get(key) or create_history(source.step, key)
+                if history.slot in slots:
+                    starts[key] = max(first_us, history.last + 1)
+        return starts
 
     def _build_rewrite(self, source: StepInput, table: str, ranges: list[Range]) -> TableRewrite:
         results = self._results[table]

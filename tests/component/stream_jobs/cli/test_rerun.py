@@ -94,6 +94,24 @@ def test_rows_that_arrive_during_a_backfill_count_once(world, since, first) -> N
     assert world.column() == [first, 20, 30, 40, 50, 10, 20]
 
 
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_results_of_rows_that_arrive_during_a_backfill_are_not_reported_as_changes(world, is_resumed) -> None:
+    world.change(10, "state if row['row'] < 4 else 1 / 0")
+    past = world.past()
+    past.compute()
+    world.send(3, 4)
+    world.send(0, 4, device="b")
+    assert world.column("SELECT count(*) FROM dead_letters") == [2]
+    if is_resumed:
+        past = world.past()
+        past.compute()
+
+    ((_, differences),) = past.iter_changes()
+    (difference,) = differences
+    assert (difference.removed["sum"].to_pylist(), difference.added["sum"].to_pylist()) == ([1, 2, 3], [10, 20, 30])
+    assert past.compare_letters() == rerun.LetterChanges()
+
+
 def test_rows_before_from_that_the_job_has_not_read_get_their_results(world) -> None:
     world.send(0, 3, device="b", is_running=False)
     past = world.past(FIRST + timedelta(2))
