@@ -32,6 +32,7 @@ from stream_jobs.engine.hosting.job_process import become_light_process
 from stream_jobs.engine.hosting.shared_engine import SharedEngine
 from stream_jobs.engine.hosting.status_files import can_share_engine, get_engine_name, merge_fields
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
+from stream_jobs.lake_exit import leave_lake
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.consuming.event_loop import run_event_loop
 from stream_jobs.worker.consuming.log_connection import check_group, check_topics, connect_to_log
@@ -225,6 +226,7 @@ class _WorkerProcess:
         self._settings = settings
         self._job = job
         self._job_id = job.name
+        self._lake: Commits | None = None
         self._closers: list[Callable[[], None]] = []
         self._last_closers: list[Callable[[], None]] = []
         """These wait for an engine, so they run after the last transaction."""
@@ -263,6 +265,10 @@ class _WorkerProcess:
         if not failures:
             await service.stop()
         await asyncio.gather(source.close(_CLOSE_TIMEOUT_S), *map(asyncio.to_thread, self._last_closers))
+        # An engine stores its checkpoints after the service has stopped, and a service that failed closes nothing.
+        if self._lake is not None:
+            leaving = asyncio.create_task(asyncio.to_thread(leave_lake, self._lake))
+            await asyncio.wait([leaving], timeout=_CLOSE_TIMEOUT_S)
 
         if any(map(_is_internal_error, failures)):
             return EXIT_INTERNAL_ERROR
@@ -335,7 +341,7 @@ class _WorkerProcess:
 
         settings = self._settings
         job = self._job
-        commits = open_commits(settings.lake, create=True, polls=True)
+        commits = self._lake = open_commits(settings.lake, create=True, polls=True)
         commits.check_retention(self._retention_s)
         if not job.is_default:
             self._job_id = _register(commits, settings, job)

@@ -31,6 +31,7 @@ from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.lake_exit import leave_lake
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.shared_status.settings import StatusSettings
 from stream_jobs.shared_status.sharing import share_status
@@ -88,15 +89,22 @@ class _EngineProcess:
     def run(self) -> None:
         """Run until the worker closes the standard input, or until a signal."""
         from lake.commits import open_commits
+
+        handle_stop_signals(self._stopping.set)
+        threading.Thread(target=self._read_slots, name="slots", daemon=True).start()
+        lake = open_commits(self._settings.lake, polls=True)
+        try:
+            self._run_engines(lake)
+        finally:
+            leave_lake(lake)
+
+    def _run_engines(self, lake: Commits) -> None:
         from lake.names.watch import NameWatch
 
         from .host import SqlThreads
         from .table_watch import TableWatch
 
-        handle_stop_signals(self._stopping.set)
-        threading.Thread(target=self._read_slots, name="slots", daemon=True).start()
         settings = self._settings
-        lake = open_commits(settings.lake, polls=True)
         probe = LakeProbe(lake.storage)
         status = StatusFile(settings.run_dir or None, get_engine_name(settings.name))
         sql = SqlThreads(lake, settings, lambda: self._slots)

@@ -15,6 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from edgewater import Job
+from edgewater.cli.main import main
 from edgewater.errors import RetryError
 from edgewater.status.jobs import EngineStatus, WorkerStatus
 from edgewater.status.status_file import StatusFile, read_status
@@ -124,6 +125,16 @@ def test_engine_process_runs_only_while_the_catalog_has_work_for_it(
         views.sql("counts", SUMS.format("count(*)"))
         register_job(lake, views)
         until(lambda: not is_alive(status["pid"], status["at"]) and read_status(run_dir, "engine") is None)
+
+
+def test_engine_process_leaves_no_lease_behind(lake: Commits, tmp_path: Path, capsys) -> None:
+    register_sums(lake)
+    lake.close()
+    servers = f"127.0.0.1:{free_port()}"
+    settings = WorkerSettings(lake=str(tmp_path / "lake"), run_dir=str(tmp_path / "run"), bootstrap_servers=servers)
+    with closing(launcher.EngineLauncher(settings, lake, lambda: frozenset(range(16)))):
+        until(lambda: "sums" in lake.snapshot(merged=False).tables, what="the first refresh")
+    assert main(["lake", "doctor", "--dir", str(tmp_path / "lake")]) == 0, capsys.readouterr().out
 
 
 def report_tables(watch: TableWatch, directory: Path) -> tuple[list[str], list[str]]:
