@@ -12,6 +12,7 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.derived.catalog import find_view_zone
 from lake.query.engine import QueryLimits, QueryParameters
 from lake.query.relations import Relation
+from lake.query.repeatable_inputs import allow_second_reads
 from lake.query.syntax.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
 from lake.query.views.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
 from lake.query.views.latest_view import LATEST, build_latest_relations, has_builtin_view
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["prepare_query", "resolve_names"]
 
+_HAS_FILTER = re.compile(r"\bwhere\b", re.IGNORECASE)
 _HOURS_NAME = re.compile(rf"\b{HOURS}\b")
 _LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
 _SHOW_TABLES = re.compile(r"\s*(show\s+(?:all\s+)?tables)[\s;]*", re.IGNORECASE)
@@ -45,16 +47,28 @@ def prepare_query(
     if match := _SHOW_TABLES.fullmatch(sql):
         # A name with a space belongs to a part of a view.
         sql = f"FROM ({match[1]}) WHERE NOT contains(name, ' ')"
+
+    if _HAS_FILTER.search(sql):
+        from lake.query.views.time_filters import restrict_times
+
+        limits = _start_time_limit(limits)
+        relations = restrict_times(snapshot, relations, sql, parameters, limits)
     sql = name_macro_inputs(sql)
 
     reads_view = any(item.name == WIDE and item.select and not item.job for item in relations)
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
         from lake.query.views.wide_range import restrict_wide
 
-        # The queries that restrict the view count towards the time limit.
-        limits = replace(limits, started_s=time.monotonic())
+        limits = _start_time_limit(limits)
         relations, sql = restrict_wide(snapshot, relations, sql, parameters, limits)
+
+    relations, sql = allow_second_reads(relations, sql)
     return relations, sql, parameters, limits
+
+
+def _start_time_limit(limits: QueryLimits) -> QueryLimits:
+    """Return limits that the statement shares with the queries which restrict its tables."""
+    return limits if limits.started_s is not None else replace(limits, started_s=time.monotonic())
 
 
 def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "UTC") -> list[Relation]:

@@ -62,6 +62,7 @@ class Relation:
         macros: Edgewater's own CREATE MACRO statements, which run after the view is created.
         is_materialized: Whether a job's `select` is computed into a table before the query starts.
         timezone: The zone in which a job's `select` has to be computed (see `view_zones.py`).
+        condition: SQL that the rows of a table must meet to be in its view (see `time_filters.py`).
     """
 
     name: str
@@ -78,6 +79,7 @@ class Relation:
     macros: tuple[str, ...] = ()
     is_materialized: bool = False
     timezone: str = "UTC"
+    condition: str = ""
 
 
 def list_view_names(relation: Relation) -> list[str]:
@@ -96,6 +98,8 @@ def build_view_definitions(relation: Relation) -> dict[str, str]:
     if relation.select is not None:
         return {relation.name: relation.select}
     rows = _build_rows_sql(relation)
+    if relation.condition:
+        rows = f"FROM ({rows}) WHERE {relation.condition}"
     if not is_mergeable(relation.columns):
         return {relation.name: rows}
 

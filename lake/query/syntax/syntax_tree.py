@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any
 
@@ -14,10 +14,13 @@ from lake.query.syntax.sql_parser import format_sql_from_json, parse_sql_to_json
 __all__ = [
     "Node",
     "find_macro_argument",
+    "format_expression",
     "format_query",
     "list_parameters",
     "name_macro_inputs",
+    "name_parameters",
     "parse_template",
+    "select_parameters",
     "walk_syntax_tree",
 ]
 
@@ -53,6 +56,19 @@ def list_parameters(sql: str) -> set[str]:
     return {node["identifier"].lower() for node in nodes if node.get("class") == "PARAMETER"}
 
 
+def name_parameters(parameters: Sequence[object] | Mapping[str, object] | None) -> dict[str, object]:
+    """Return the values of a statement's parameters by their lower-case names or their numbers."""
+    if isinstance(parameters, Mapping):
+        return {str(name).lower(): value for name, value in parameters.items()}
+    return {str(number): value for number, value in enumerate(parameters or (), 1)}
+
+
+def select_parameters(sql: str, values: Mapping[str, object]) -> dict[str, object]:
+    """Return those of `name_parameters()` that `sql` has, because DuckDB refuses a value for any other."""
+    names = list_parameters(sql) if values else set()
+    return {name: value for name, value in values.items() if name in names}
+
+
 def find_macro_argument(table_function: Node, parameter: str) -> Node | None:
     """Return the argument that a call of a window macro has for `parameter`. Its `expression` is the value."""
     function = table_function["function"]
@@ -68,6 +84,12 @@ def format_query(node: Node) -> str:
     for call in [item for item in walk_syntax_tree(node) if _has_inline_input(item)][::-1]:
         _move_input_to_cte(call)
     return format_sql_from_json(json.dumps({"error": False, "statements": [{"node": node, "named_param_map": []}]}))
+
+
+def format_expression(expression: Node) -> str:
+    """Return the SQL of an expression in parentheses, without its alias."""
+    select = parse_template("SELECT 1") | {"select_list": [expression | {"alias": ""}]}
+    return f"({format_query(select).removeprefix('SELECT ')})"
 
 
 def name_macro_inputs(sql: str) -> str:

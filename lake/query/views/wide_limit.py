@@ -18,7 +18,14 @@ from typing import Any
 from lake.derived.determinism import is_deterministic
 from lake.query.engine import QueryParameters
 from lake.query.syntax.sql_parser import parse_sql_to_json
-from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import (
+    Node,
+    format_expression,
+    format_query,
+    name_parameters,
+    parse_template,
+    walk_syntax_tree,
+)
 from lake.query.views.wide_view import WIDE
 
 __all__ = ["LimitedQuery", "find_limited_query"]
@@ -65,12 +72,8 @@ def find_limited_query(
     statements = json.loads(parse_sql_to_json(sql)).get("statements", ())
     if len(statements) != 1:
         return None
-    if isinstance(parameters, Mapping):
-        values = {str(name).lower(): value for name, value in parameters.items()}
-    else:
-        values = {str(number): value for number, value in enumerate(parameters or (), 1)}
     try:
-        return _describe(sql, statements[0]["node"], values, columns, now_us)
+        return _describe(sql, statements[0]["node"], name_parameters(parameters), columns, now_us)
     except _UnsupportedError:
         return None
 
@@ -113,9 +116,9 @@ def _describe(
         rows,
         # Without an order any rows will do, and the newest are the most useful.
         is_descending=not orders or orders[0]["type"] == "DESCENDING",
-        key_filter=" AND ".join(map(_format_expression, on_keys)) or "true",
-        value_filter=" AND ".join(map(_format_expression, on_values)),
-        calls=tuple(_format_expression(scope.resolve(call)) for call in _list_calls(expressions)),
+        key_filter=" AND ".join(map(format_expression, on_keys)) or "true",
+        value_filter=" AND ".join(map(format_expression, on_values)),
+        calls=tuple(format_expression(scope.resolve(call)) for call in _list_calls(expressions)),
         parameters=values,
         reads_only_wide=reads_only_wide,
     )
@@ -194,11 +197,6 @@ def _list_calls(expressions: Iterable[Node]) -> list[Node]:
         else:
             values.append(item)
     return [item for item in values if any(node.get("class") == "FUNCTION" for node in walk_syntax_tree(item))]
-
-
-def _format_expression(expression: Node) -> str:
-    select = parse_template("SELECT 1") | {"select_list": [expression | {"alias": ""}]}
-    return f"({format_query(select).removeprefix('SELECT ')})"
 
 
 class _Scope:

@@ -17,17 +17,17 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
-from lake.query.caches.file_summaries import TimeRange, measure_time_range, read_time_ranges
 from lake.query.engine import QueryLimits, QueryParameters, run_query
 from lake.query.relations import Relation
-from lake.query.syntax.syntax_tree import list_parameters
+from lake.query.syntax.syntax_tree import select_parameters
+from lake.query.timed_table import TimedTable
 from lake.query.views.wide_limit import LimitedQuery, find_limited_query
 from lake.query.views.wide_view import WIDE
 
@@ -69,7 +69,7 @@ def restrict_wide(
         table_names.append(READINGS_TEXT)
 
     try:
-        tables = [_Table.load(snapshot, by_name[name]) for name in table_names]
+        tables = [TimedTable.load(snapshot, by_name[name]) for name in table_names]
         ranges = [item for table in tables for item in table.list_ranges()]
         is_finite = all(item.low_us > -_TIME_US_MAX and item.high_us < _TIME_US_MAX for item in ranges)
         if sum(item.rows for item in ranges) < LAKE_ROWS_MIN or not is_finite:
@@ -107,45 +107,13 @@ def _build_between(low_us: int, high_us: int) -> str:
     return f"ts BETWEEN make_timestamptz({low_us}::BIGINT) AND make_timestamptz({high_us}::BIGINT)"
 
 
-@dataclass(frozen=True, slots=True)
-class _Table:
-    """`readings` or `readings_text`, with the time range of each file."""
-
-    relation: Relation
-    ranges: dict[str, TimeRange]
-
-    @classmethod
-    def load(cls, snapshot: InternalSnapshot, relation: Relation) -> _Table:
-        files = relation.files or []
-        summaries = snapshot.summaries(relation.name)
-        ranges = read_time_ranges([summaries.get(file, file) for file in files], relation.filesystem)
-        return cls(relation, dict(zip(files, ranges, strict=True)))
-
-    def list_ranges(self) -> list[TimeRange]:
-        """Return the ranges of the files and of the uncommitted rows."""
-        uncommitted = [] if self.relation.rows is None else [measure_time_range(self.relation.rows["ts"])]
-        return [*self.ranges.values(), *uncommitted]
-
-    def list_files(self, low_us: int, high_us: int) -> list[str]:
-        """Return the files that may have rows from `low_us` to `high_us`."""
-        return [file for file, item in self.ranges.items() if max(low_us, item.low_us) <= min(high_us, item.high_us)]
-
-    def select_periods(self, periods: Sequence[tuple[int, int]]) -> Relation:
-        """Return the table with only the files that may have rows in `periods`, or without a time."""
-        files = []
-        for file, times in self.ranges.items():
-            if times.has_nulls or any(low <= times.high_us and times.low_us <= high for low, high in periods):
-                files.append(file)
-        return replace(self.relation, files=files)
-
-
 class _Search:
     """Finds the times of the first rows that pass a query's filters.
 
     It works with positions, which are times in the order of the query: microseconds, negated if that is descending.
     """
 
-    def __init__(self, query: LimitedQuery, wide: Relation, tables: Sequence[_Table], limits: QueryLimits) -> None:
+    def __init__(self, query: LimitedQuery, wide: Relation, tables: Sequence[TimedTable], limits: QueryLimits) -> None:
         self._query = query
         self._wide = wide
         self._tables = tables
@@ -246,7 +214,5 @@ class _Search:
         return (-last, -first) if self._query.is_descending else (first, last)
 
     def _run(self, relations: Sequence[Relation], sql: str) -> pa.Table:
-        # DuckDB refuses a value for a parameter that the probe does not have.
-        names = list_parameters(sql) if self._query.parameters else []
-        parameters = {name: value for name, value in self._query.parameters.items() if name in names}
+        parameters = select_parameters(sql, self._query.parameters)
         return run_query(relations, sql, parameters, self._limits).arrow()
