@@ -2,6 +2,7 @@
 
     python benchmarks/typical_site.py [--release a9dbad88] [--seconds 900] [--python PATH]
     python benchmarks/typical_site.py --seconds 3600 --memory-limit-mb 900
+    python benchmarks/typical_site.py --history-days 365 --seconds 1800 --memory-limit-mb 900 [--history-folder PATH]
     python benchmarks/typical_site.py --init [--release a9dbad88] [--seconds 60]
     python benchmarks/typical_site.py --quick
 
@@ -13,6 +14,9 @@ As root, each site has an ext4 loop device of its own, whose counters include th
 the pages that it has dirtied. Memory is the PSS that a site would have alone on the machine. Use `--python` for an
 installation without pandas, which pyarrow would load; a9dbad88 needs amqtt there. Delays are measured last, so that a
 saving that only makes results later shows as such.
+
+With `--history-days`, the site runs alone with that much history, whose charts are opened again and again while the
+alarms are probed (see `support/aged_site_run.py`). Building a year takes minutes, so `--history-folder` keeps it.
 
 The exit status is 1 if a table or an alarm is wrong, a service has restarted, or a process was killed for memory.
 """
@@ -33,6 +37,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.flash_writes import disk
+from benchmarks.support.aged_site_run import run_aged_site
 from benchmarks.support.footprint import count_wakeups, measure_memory_mb, read_cpu_s, read_dirtied_bytes
 from benchmarks.support.measure import descendants, row
 from benchmarks.support.memory_limit import limit_memory
@@ -184,22 +189,31 @@ def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--init", action="store_true", help="run the project of `edgewater init`")
-    parser.add_argument("--release", help="the commit that runs beside this code")
+    parser.add_argument("--release", help="the commit that runs beside this code, or with a history instead of it")
     parser.add_argument("--seconds", type=float, default=900, help="how long the costs are measured")
     parser.add_argument("--warm-up", type=float, default=60, help="the seconds before that")
     parser.add_argument("--probes", type=int, default=30, help="the number of messages whose delays are measured")
     parser.add_argument("--memory-limit-mb", type=int, help="run this code in a control group without swap")
+    parser.add_argument("--history-days", type=int, help="open charts of this much history, under the memory limit")
+    parser.add_argument("--history-folder", type=Path, help="keeps the history for further runs on the same day")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs Edgewater")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
 
     if parser.parse_args().quick:
         parser.set_defaults(seconds=5, warm_up=10, probes=2)
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.history_days and (arguments.init or not arguments.memory_limit_mb):
+        parser.error("--history-days needs --memory-limit-mb, and does not go with --init")
+    return arguments
 
 
 def main() -> None:
     """Run all sites at the same time, and print their tables."""
     arguments = parse_arguments()
+    if arguments.history_days:
+        run_aged_site(arguments, unpacked_release(arguments.release) if arguments.release else ROOT)
+        return
+
     names = [THIS_CODE]
     if arguments.release:
         names.append(arguments.release)

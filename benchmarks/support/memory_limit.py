@@ -2,7 +2,7 @@
 
 The group is created below the one that this process is in, so every limit that already applies stays in force. No other
 group is changed. The limit covers the group's page cache, but not pages that another process read first, such as those
-of shared libraries.
+of shared libraries (see `evict_cached_files()`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.support.wait import until
 
-__all__ = ["MemoryGroup", "limit_memory"]
+__all__ = ["MemoryGroup", "evict_cached_files", "limit_memory"]
 
 _ROOT = Path("/sys/fs/cgroup")
 
@@ -34,6 +34,21 @@ class MemoryGroup:
     def count_kills(self) -> int:
         """Return how many processes the kernel has killed to keep the limit."""
         return int(dict(line.split() for line in (self.path / self.events).read_text().splitlines())["oom_kill"])
+
+    def read_memory_mb(self) -> tuple[float, float]:
+        """Return the group's anonymous memory, which the kernel cannot reclaim, and its mapped files."""
+        counters = dict(line.split() for line in (self.path / "memory.stat").read_text().splitlines())
+        anonymous, mapped = ("anon", "file_mapped") if "anon" in counters else ("rss", "mapped_file")
+        return int(counters[anonymous]) / 1e6, int(counters[mapped]) / 1e6
+
+
+def evict_cached_files(folder: Path) -> None:
+    """Drop the files from the page cache, unless they are mapped, so that they count for the group that reads them."""
+    for path in folder.rglob("*"):
+        if path.is_file() and not path.is_symlink():
+            with path.open("rb") as file:
+                os.fdatasync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 @contextlib.contextmanager

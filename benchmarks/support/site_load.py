@@ -15,7 +15,7 @@ from typing import Any
 from tests.support.services.mqtt_wire import Message, WireClient
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["PAGE_POLL_S", "Browser", "Sensors", "repeat_in_background", "request"]
+__all__ = ["PAGE_POLL_S", "Browser", "Sensors", "find_dashboard", "repeat_in_background", "request"]
 
 SENSORS = 100
 MESSAGES_PER_S = 10
@@ -52,6 +52,11 @@ def request(port: int, path: str, method: str = "GET") -> Any:
     if response.status != http.HTTPStatus.OK:
         raise RuntimeError(f"{path} was answered with status {response.status}: {body!r}")
     return json.loads(body)
+
+
+def find_dashboard(port: int, name: str) -> str:
+    """Return the id of a dashboard."""
+    return next(item["id"] for item in request(port, "/api/dashboards")["dashboards"] if item["name"] == name)
 
 
 class Sensors:
@@ -96,7 +101,7 @@ class Browser:
         self.errors: set[str] = set()
         self._port = port
         self._due_s: dict[int, float] = {}
-        self._dashboard = request(port, "/api/dashboards")["dashboards"][0]["id"]
+        self._dashboard = find_dashboard(port, "Site")
 
     def poll_overview(self) -> float:
         """Ask for the status that every page shows, and return the pause."""

@@ -9,7 +9,7 @@ import re
 import statistics
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from edgewater.status.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["EdgewaterSite", "Project"]
+__all__ = ["EdgewaterSite", "Project", "write_site_files"]
 
 _SETTINGS = """
 [project]
@@ -64,6 +64,8 @@ def count(row, state):
     return {"n": state["n"], "value": row["value"]}
 """,
 }
+_COUNTED_WITHOUT_HISTORY = _JOBS["counted"].replace('"readings"', '"fahrenheit"').replace('["value"]', '["degrees"]')
+"""The step would take ten minutes for a year of `readings`. The stateless step's table has only the new rows."""
 _PANELS = [
     {"kind": "chart", "readings": ["temperature"]},
     {"kind": "value", "reading": "temperature"},
@@ -77,7 +79,7 @@ _MESSAGE_COUNTS = (
     "SELECT sum(last) FROM (SELECT max(n) AS last FROM counted GROUP BY device)",
 )
 _SUMS_OF_TENTHS = (
-    "SELECT round(sum(value) * 10) FROM readings",
+    "SELECT sum(round(value * 10)) FROM readings",
     "SELECT round(sum(degrees - 32) / 0.18) FROM fahrenheit",
 )
 _PROBE_POLL_S = 0.1
@@ -128,34 +130,46 @@ class Project:
             process.terminate()
             process.wait()
 
+    def count_restarts(self) -> dict[str, int]:
+        """Return how often `up` has restarted each service."""
+        status = read_status(self.data / "run", "up") or {}
+        return {service["name"]: service["restarts"] for service in status["services"]}
+
     def name_processes(self) -> dict[int, str]:
         """Return the shortest name under which each process reports its status."""
         statuses, _ = read_status_files(self.data)
         return {statuses[name].pid: name for name in sorted(statuses, key=len, reverse=True)}
 
 
+def write_site_files(folder: Path, *, has_history: bool) -> None:
+    """Write the settings, the jobs and the dashboard of an `EdgewaterSite`."""
+    (folder / "edgewater.toml").write_text(_SETTINGS)
+    jobs = _JOBS | {"counted": _COUNTED_WITHOUT_HISTORY} if has_history else _JOBS
+    for name, text in jobs.items():
+        (folder / f"{name}.py").write_text(f"from edgewater import Job\n\njob = Job({name!r})\n{text}")
+
+    (folder / "dashboards").mkdir(exist_ok=True)
+    (folder / "dashboards" / "site.json").write_text(json.dumps({"version": 1, "name": "Site", "panels": _PANELS}))
+
+
 class EdgewaterSite:
-    """A mapping, a stored query, a stateless step, a step with `key=`, two alarm rules and a dashboard."""
+    """A mapping, a stored query, a stateless step, a step with `key=`, two alarm rules and a dashboard.
+
+    If the project has a lake already, its stored query must have processed all of it.
+    """
 
     def __init__(self, project: Project, cleanup: contextlib.ExitStack) -> None:
         self._project = project
-        self._write_files()
+        self._earlier_totals = _query_totals(project.data / "lake")
+        write_site_files(project.folder, has_history=bool(self._earlier_totals))
         self.pids = [cleanup.enter_context(project.up())]
         project.run("dashboards", "import")
 
         statuses, _ = read_status_files(project.data)
-        self._browser = Browser(statuses["console"].port)
+        self.console_port = statuses["console"].port
+        self._browser = Browser(self.console_port)
         self._sensors = cleanup.enter_context(contextlib.closing(Sensors(statuses["mqtt"].port)))
         self._hot_devices: list[str] = []
-
-    def _write_files(self) -> None:
-        folder = self._project.folder
-        (folder / "edgewater.toml").write_text(_SETTINGS)
-        for name, text in _JOBS.items():
-            (folder / f"{name}.py").write_text(f"from edgewater import Job\n\njob = Job({name!r})\n{text}")
-
-        (folder / "dashboards").mkdir()
-        (folder / "dashboards" / "site.json").write_text(json.dumps({"version": 1, "name": "Site", "panels": _PANELS}))
 
     def name_processes(self) -> dict[int, str]:
         """Return the services' names by process id."""
@@ -177,14 +191,31 @@ class EdgewaterSite:
         with lake.open(self._project.data / "lake") as opened:
             until(lambda: set(tables) <= set(opened.snapshot().tables), 4 * DEADLINE_S, "the jobs' tables")
             for table in tables:
-                self._list_probes(opened.snapshot(), table)  # The first queries load libraries and the tables' logs.
-            delays = self._probe(opened, tables, [f"probe-{number}" for number in range(probes)], tenths=200)
+                _list_probes(opened, table)  # The first queries load libraries and the tables' logs.
+            devices = [f"probe-{number}" for number in range(probes)]
+            delays = self._probe(lambda table: _list_probes(opened, table), tables, devices, 200, _PROBE_INTERVAL_S)
 
-            # Workers write a value at once if it raises an alarm, so these must not hurry the other probes.
-            self._hot_devices = [f"hot-{number}" for number in range(probes)]
-            return delays | self._probe(opened, ("alarm",), self._hot_devices, tenths=900)
+        # Workers write a value at once if it raises an alarm, so these must not hurry the other probes.
+        delays["alarm"] = self.measure_alarm_delays(probes)
+        return {place: statistics.mean(seconds) for place, seconds in delays.items()}
 
-    def _probe(self, opened: lake.Lake, places: tuple[str, ...], devices: list[str], tenths: int) -> dict[str, float]:
+    def measure_alarm_delays(self, probes: int, interval_s: float = _PROBE_INTERVAL_S) -> list[float]:
+        """Publish a value that is too hot every `interval_s`, and return the seconds until each alarm was sent."""
+        self._hot_devices = [f"hot-{number}" for number in range(probes)]
+
+        def list_alarmed(_: str) -> list[str]:
+            return re.findall(r"hot-\d+", "\n".join(self._read_alarms()))
+
+        return self._probe(list_alarmed, ("alarm",), self._hot_devices, 900, interval_s)["alarm"]
+
+    def _probe(
+        self,
+        list_arrived: Callable[[str], list[str]],
+        places: tuple[str, ...],
+        devices: list[str],
+        tenths: int,
+        interval_s: float,
+    ) -> dict[str, list[float]]:
         sent_s: dict[str, float] = {}
         delays: dict[str, dict[str, float]] = {place: {} for place in places}
 
@@ -193,34 +224,28 @@ class EdgewaterSite:
                 device = devices[len(sent_s)]
                 sent_s[device] = time.monotonic()
                 self._sensors.publish(device, tenths)
-            return _PROBE_INTERVAL_S
+            return interval_s
 
         def has_all_arrived() -> bool:
-            now_s = time.monotonic()
-            snapshot = opened.snapshot()
             for place, by_device in delays.items():
-                for device in self._list_probes(snapshot, place):
+                now_s = time.monotonic()
+                for device in list_arrived(place):
                     by_device.setdefault(device, now_s - sent_s[device])
             return all(len(by_device) == len(devices) for by_device in delays.values())
 
         # The growing pauses of `until` would count as delays.
-        deadline_s = time.monotonic() + len(devices) * _PROBE_INTERVAL_S + 4 * DEADLINE_S
+        deadline_s = time.monotonic() + len(devices) * interval_s + 4 * DEADLINE_S
         with repeat_in_background(send_next):
             while not has_all_arrived():
                 assert time.monotonic() < deadline_s, f"only these probes have arrived: {delays}"
                 time.sleep(_PROBE_POLL_S)
-        return {place: statistics.mean(by_device.values()) for place, by_device in delays.items()}
+        return {place: list(by_device.values()) for place, by_device in delays.items()}
 
-    def _list_probes(self, snapshot: lake.Snapshot, place: str) -> list[str]:
-        if place == "alarm":
-            return re.findall(r"hot-\d+", self._read_alarms())
-
-        sql = f"SELECT device FROM {place} WHERE device LIKE 'probe-%'"  # noqa: S608 - a constant
-        return snapshot.query(sql).arrow()["device"].to_pylist()
-
-    def _read_alarms(self) -> str:
+    def _read_alarms(self) -> list[str]:
         path = self._project.folder / "alarms.jsonl"
-        return path.read_text() if path.exists() else ""
+        lines = path.read_text().splitlines() if path.exists() else []
+        # Probes and the history's meters send nothing more, and so are rightly reported as offline in the end.
+        return [line for line in lines if "offline" not in line or not re.search(r"(hot|probe|meter)-\d", line)]
 
     def check(self) -> None:
         """Raise AssertionError unless each table, the alarms and the dashboard agree with what was sent."""
@@ -228,12 +253,28 @@ class EdgewaterSite:
         expected |= dict.fromkeys(_SUMS_OF_TENTHS, self._sensors.sum_of_tenths)
         with lake.open(self._project.data / "lake") as opened:
             for sql, value in expected.items():
-                _wait_for_value(opened, sql, value)
+                _wait_for_value(opened, sql, self._earlier_totals.get(sql, 0) + value)
 
-        alarms = self._read_alarms().splitlines()
+        alarms = self._read_alarms()
+        if self._earlier_totals:  # The rooms were silent between the end of the history and the start.
+            alarms = [line for line in alarms if "offline" not in line]
         assert len(alarms) == len(self._hot_devices), f"{self._hot_devices} caused these alarms: {alarms}"
         assert self._browser.answered_panels, "the dashboard got no answer"
         assert not self._browser.errors, f"the dashboard showed errors: {self._browser.errors}"
+
+
+def _list_probes(opened: lake.Lake, table: str) -> list[str]:
+    sql = f"SELECT device FROM {table} WHERE device LIKE 'probe-%'"  # noqa: S608 - a constant
+    return opened.query(sql).arrow()["device"].to_pylist()
+
+
+def _query_totals(lake_folder: Path) -> dict[str, int]:
+    """Return what the checks' queries give for a lake's history, which the steps never see."""
+    if not lake_folder.exists():
+        return {}
+    with lake.open(lake_folder) as opened:
+        queries = [sql for sql in (*_MESSAGE_COUNTS, *_SUMS_OF_TENTHS) if re.search("readings|means", sql)]
+        return {sql: opened.query(sql).arrow()[0][0].as_py() for sql in queries}
 
 
 def _wait_for_value(opened: lake.Lake, sql: str, value: int) -> None:
