@@ -27,6 +27,7 @@ from lake.tables.schema import (
     BUILTIN_TABLES,
     JOB_CATALOG,
     JOB_TABLES,
+    STORED_HOURS,
     add_builtin_columns,
     get_builtin_columns,
 )
@@ -251,8 +252,15 @@ class SnapshotFiles:
         return decoded
 
     def devices(self) -> list[str]:
-        """Return the sorted names of all devices that have rows in `readings`."""
-        return self.distinct_values(READINGS, "device") if READINGS in self._tables else []
+        """Return the sorted names of all devices that have rows in `readings`, or rollups of rows that have expired."""
+        if READINGS not in self._tables:
+            return []
+
+        devices = self.distinct_values(READINGS, "device")
+        rollup = STORED_HOURS if STORED_HOURS in self._tables else MINUTES  # A small lake stores no hours.
+        if self.progress.read_retention(READINGS).cutoff <= 0 or rollup not in self._tables:
+            return devices
+        return sorted({*devices, *self.distinct_values(rollup, "device")})
 
     def distinct_values(self, table: str, column: str = "name") -> list[str]:
         """Return the sorted distinct values of a text column."""

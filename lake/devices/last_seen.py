@@ -2,7 +2,7 @@
 
 Limits: only the newest files are read, up to about `ROWS_READ_MAX` rows in total. They come from `readings_1m` (not
 from `readings`), `readings_text` and at most `TABLES_READ_MAX` tables of other streams. Files with times after
-the lake's last arrival have a budget of their own.
+the lake's last arrival have a budget of their own. A device whose minutes have all expired is read from the hours.
 
 A row that is ahead (see `query/views/future_rows.py`) counts at its arrival. Minutes have no arrival times, so they are
 compared with the raw readings, but only while they are ahead of the last arrival.
@@ -29,7 +29,7 @@ from lake.query.relations import Relation
 from lake.query.views.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.query.views.latest_view import build_candidates
 from lake.snapshot_files import sort_newest_first
-from lake.tables.schema import BUILTIN_TABLES
+from lake.tables.schema import BUILTIN_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_literal
 
 __all__ = ["SeenDevice", "find_start_of_future", "list_seen_devices", "query_seen_times"]
@@ -75,7 +75,21 @@ def list_seen_devices(snapshot: InternalSnapshot) -> tuple[dict[str, SeenDevice]
             for device, seen_at in query_seen_times(snapshot, early).items():
                 devices[device].last_at = seen_at.timestamp()
 
+    if since is None:
+        devices = _summarize_expired_devices(snapshot, devices.keys()) | devices
     return devices, since
+
+
+def _summarize_expired_devices(snapshot: InternalSnapshot, known: Collection[str]) -> dict[str, SeenDevice]:
+    """Summarize the hourly rollup if it has devices that are not `known`. Their time is the start of an hour."""
+    devices: dict[str, SeenDevice] = {}
+    if STORED_HOURS not in snapshot.tables or snapshot.progress.read_retention(READINGS).cutoff <= 0:
+        return devices
+
+    if set(snapshot.distinct_values(STORED_HOURS, "device")).difference(known):
+        relation = snapshot.stored_relation(STORED_HOURS, snapshot.file_list(STORED_HOURS))
+        _add_summaries(devices, _summarize_rows(snapshot, STORED_HOURS, relation, "hour", "sum(count)", "name"))
+    return devices
 
 
 def _list_sources(snapshot: InternalSnapshot) -> list[tuple[str, str, str, str]]:
