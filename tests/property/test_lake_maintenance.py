@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 
 import pyarrow as pa
@@ -25,6 +26,7 @@ from tests.support.faults.lake_keeper import run_maintenance
 
 LIMITS = MergeLimits(1 << 40, 1 << 30)
 HOUR_S = 3600
+DAY_US = 86_400_000_000
 
 
 @given(st.lists(st.integers(1, 100_000), max_size=300), st.randoms(use_true_random=False))
@@ -47,6 +49,36 @@ def test_compaction_rewrites_a_row_logarithmically_often_and_leaves_few_files(
     while chosen := choose_files_to_merge(files, LIMITS):
         files = [*(file for file in files if file not in chosen), FileStats("m", 1, sum(file.rows for file in chosen))]
     assert len(files) < FILES_MIN + 1 + math.log(max(1, total), GROWTH / (GROWTH - 1))
+
+
+def simulate_commits(days: int, rows_per_day: int, move: Callable[[int], tuple[int, int]]) -> list[FileStats]:
+    """Return the files that a commit every six hours leaves. `move` gives a commit's bounds from its time."""
+    files: list[FileStats] = []
+    for number in range(days * 4):
+        files.append(FileStats(f"a{number}", 1, rows_per_day // 4, *move(number * DAY_US // 4)))
+        while chosen := choose_files_to_merge(files, MergeLimits(1 << 40, 20_000_000)):
+            bounds = min(file.low_us for file in chosen), max(file.high_us for file in chosen)
+            merged = FileStats(f"m{number}-{len(files)}", 1, sum(file.rows for file in chosen), *bounds)
+            files = [*(file for file in files if file not in chosen), merged]
+    return files
+
+
+@pytest.mark.parametrize("rows_per_day", [12_000, 60_000, 200_000])
+def test_compaction_leaves_no_large_file_of_many_weeks(rows_per_day: int) -> None:
+    files = simulate_commits(400, rows_per_day, lambda at_us: (at_us, at_us))
+    long_files = [file for file in files if file.high_us - file.low_us > 2 * compaction_plan.PERIOD_US]
+    assert all(file.rows < FILES_MIN * compaction_plan.PERIOD_ROWS_MIN for file in long_files)
+    assert len(files) <= 400 // 4
+
+
+def test_rows_with_stray_times_do_not_keep_large_files_from_merging(seed: int) -> None:
+    generator = random.Random(seed)
+
+    def add_strays(at_us: int) -> tuple[int, int]:
+        return at_us - generator.randrange(9999) * DAY_US, at_us + generator.randrange(9999) * DAY_US
+
+    without_times = simulate_commits(40, 2_400_000, lambda _: (0, 0))
+    assert len(simulate_commits(40, 2_400_000, add_strays)) <= len(without_times) + FILES_MIN
 
 
 @given(st.lists(st.tuples(st.integers(1, 1000), st.integers(1, 1000)), max_size=60))
