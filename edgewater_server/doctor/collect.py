@@ -106,11 +106,13 @@ class RunningService:
         proxies = self.settings.get(_PROXY_SETTINGS.get(self.command, ""), "")
         if self.command == "console" and self.settings.get("postgres_port") == str(port):
             kind, proxies = "postgres", ""
+        is_plain = not self.settings.get("identity") or self.settings.get("local_port") == str(port)
         return ServerPort(
             kind=kind,
             part=self.name,
             address=format_host_port(host, port),
             elsewhere=not is_loopback(host),
+            tls=not is_plain,
             service=self.command,
             proxies=proxies,
         )
@@ -160,7 +162,8 @@ def collect_security_evidence(
     devices = [device for status in files.values() if isinstance(status, DevicesStatus) for device in status.devices]
     now_s = time.time()
     settings_files = sorted({Path(process.settings_file).resolve() for process in processes if process.settings_file})
-    worker = next((service for service in services if service.command == "worker"), None)
+    # The process of a job that has only queries runs without the settings.
+    retentions = [service.settings.get("retention", "") for service in services if service.command == "worker"]
     consoles = [service for service in services if service.command == "console"]
     warnings = collect_warnings(StackObservation(str(directory), now_s, files, alive, {}, {}))
     program = Path(__file__).parents[2]
@@ -184,7 +187,7 @@ def collect_security_evidence(
         devices_silent=tuple(
             device["device"] for device in devices if now_s - (device.get("seen_at") or now_s) > _DAY_S
         ),
-        retention=None if worker is None else worker.settings.get("retention", ""),
+        retention=max(retentions, default=None),
         retention_unmatched=tuple(warning.name for warning in warnings if warning.setting == RETENTION_SETTING),
     )
 
@@ -225,7 +228,8 @@ def _probe_ports(services: Sequence[RunningService], urls: Sequence[str]) -> tup
         host, port = address
         known = endpoints[address]
         target = _LOOPBACK_FOR_WILDCARD.get(host, host)
-        probed = probe_server(known.kind, known.part, target, port, elsewhere=known.elsewhere)
+        is_plain = known.tls is False
+        probed = probe_server(known.kind, known.part, target, port, elsewhere=known.elsewhere, seems_plain=is_plain)
         return replace(probed, address=known.address, service=known.service, proxies=known.proxies)
 
     with ThreadPoolExecutor(8) as pool:

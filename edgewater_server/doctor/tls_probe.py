@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import ssl
 import struct
+from dataclasses import replace
 
 from edgewater.tls.sockets import start_tls
 
@@ -83,26 +84,30 @@ def _postgres_requires_tls(host: str, port: int) -> bool | None:
         return None
 
 
-def probe_server(kind: str, part: str, host: str, port: int, *, elsewhere: bool) -> ServerPort:
-    """Connect to `host`:`port` as an anonymous client and return the result."""
+def probe_server(
+    kind: str, part: str, host: str, port: int, *, elsewhere: bool, seems_plain: bool = False
+) -> ServerPort:
+    """Connect to `host`:`port` as an anonymous client and return the result.
+
+    With `seems_plain`, plain text is tried first, because a broker or log without TLS raises an alert for a handshake.
+    """
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    server = ServerPort(kind=kind, part=part, address=address, elsewhere=elsewhere)
+    if seems_plain and (probed := _probe_access(server, host, port, tls=False)).admits:
+        return probed
+
     tls = _postgres_requires_tls(host, port) if kind == "postgres" else speaks_tls(host, port)
     if tls is None:
-        return ServerPort(kind=kind, part=part, address=address, elsewhere=elsewhere, words="does not answer")
+        return replace(server, words="does not answer")
+    return _probe_access(server, host, port, tls=tls)
+
+
+def _probe_access(server: ServerPort, host: str, port: int, *, tls: bool) -> ServerPort:
     context = _anonymous_context() if tls else None
     admits = overhears = None
     words = ""
-    if kind == "mqtt":
+    if server.kind == "mqtt":
         admits, overhears, words = probe_broker(host, port, context)
-    elif kind == "log":
+    elif server.kind == "log":
         admits = _kafka_serves_anonymous(host, port, context)
-    return ServerPort(
-        kind=kind,
-        part=part,
-        address=address,
-        elsewhere=elsewhere,
-        tls=tls,
-        admits=admits,
-        overhears=overhears,
-        words=words,
-    )
+    return replace(server, tls=tls, admits=admits, overhears=overhears, words=words)
