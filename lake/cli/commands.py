@@ -34,6 +34,7 @@ from lake.cli.show import add_show_command
 from lake.cli.status import add_status_command
 
 if TYPE_CHECKING:
+    from lake.internal_snapshot import InternalSnapshot
     from lake.transaction_log.records import Record, RecordBody
 
 __all__ = ["add_commands"]
@@ -126,12 +127,30 @@ def _run_tables(arguments: argparse.Namespace) -> None:
     print(f"snapshot at transaction {snapshot.transaction}")
 
 
+def _print_view_columns(snapshot: InternalSnapshot, view: str, *, as_json: bool) -> None:
+    from lake.query.syntax.sql_parser import name_sql_types
+    from lake.tables.sql_quoting import quote_identifier
+
+    types = name_sql_types(snapshot.describe(f"FROM {quote_identifier(view)}", timezone="UTC"))
+    rows = [{"column": name, "type": sql_type} for name, sql_type in types.items()]
+    if as_json:
+        print_json({"table": view, **row, "meaning": ""} for row in rows)
+        return
+    print_table(rows, "")
+    print(f"{view} is a view, which plain Delta readers do not see; its types are those of SQL")
+
+
 def _run_schema(arguments: argparse.Namespace) -> None:
     from edgewater.text.tables import escape_text
+    from lake.query.table_listing import is_view
     from lake.tables.aggregate import is_mergeable
     from lake.tables.column_docs import describe_column
 
     snapshot = open_selected_commits(arguments).snapshot()
+    if arguments.table not in snapshot.tables and is_view(snapshot, arguments.table):
+        _print_view_columns(snapshot, arguments.table, as_json=arguments.json)
+        return
+
     table = arguments.table.removesuffix(PARTIALS_SUFFIX)
     columns = snapshot.columns(table)
     mergeable = is_mergeable(columns)

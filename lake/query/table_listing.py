@@ -26,7 +26,7 @@ from lake.tables.sql_quoting import quote_identifier
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["ListedTable", "build_unnamed_views", "list_tables"]
+__all__ = ["ListedTable", "build_unnamed_views", "is_view", "list_tables"]
 
 _BUILTIN_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _NO_LIMITS = QueryLimits()
@@ -63,6 +63,11 @@ class _SchemaCache:
 _cache = _SchemaCache()
 
 
+def is_view(snapshot: InternalSnapshot, name: str) -> bool:
+    """Return True if there is a built-in view or a view of a job with this name."""
+    return name in _BUILTIN_VIEWS or name in snapshot.saved_queries
+
+
 def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
     """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of views."""
     stored = {name: snapshot.columns(name) for name in {*snapshot.tables, *BUILTIN_TABLES}}
@@ -74,15 +79,15 @@ def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) ->
         if name in stored and name not in merged:
             tables.append(ListedTable(name, arrow_schema(stored[name]), is_view=False))
             continue
-        is_view = name not in stored and name not in merged
+        is_computed = name not in stored and name not in merged
         try:
             if name not in schemas:
                 schemas[name] = _describe(snapshot, name, limits)
-            tables.append(ListedTable(name, schemas[name], is_view))
+            tables.append(ListedTable(name, schemas[name], is_computed))
         except (QueryCancelledError, QueryTimeoutError):
             raise
         except RejectError as error:
-            tables.append(ListedTable(name, pa.schema([]), is_view, str(error)))
+            tables.append(ListedTable(name, pa.schema([]), is_computed, str(error)))
     return tables
 
 
