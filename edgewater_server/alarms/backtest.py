@@ -16,6 +16,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.system.clock import Clock, SystemClock
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
@@ -24,6 +25,7 @@ from edgewater_server.alarms.queries.table_rules import TableRule
 from edgewater_server.alarms.silence.silent_readings import replay_silent_reading
 from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
+from lake.expired_rows import find_complete_from_s, format_local_time
 from lake.names.references import is_missing_name_error
 
 from .lateness import SendIntervals
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["backtest_rules", "can_replay"]
+__all__ = ["backtest_rules", "can_replay", "describe_expired_input"]
 
 _ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
     SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
@@ -47,6 +49,31 @@ _ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
 def can_replay(rule: AlarmRule) -> bool:
     """Return False if the lake does not show what the rule saw, as for a query or for the problems of `status`."""
     return rule.kind in (RuleKind.THRESHOLD, RuleKind.NO_DATA) or rule.change is not None or bool(rule.table)
+
+
+def describe_expired_input(snapshot: InternalSnapshot, rules: AlarmConfig, since: datetime) -> list[str]:
+    """Return a warning for each table that the rules read, and of which rows since `since` may have expired."""
+    tables = {table for rule in rules.alarms.values() if can_replay(rule) for table in _list_inputs(snapshot, rule)}
+    warnings = []
+    for table in sorted(tables):
+        complete_from_s = find_complete_from_s(snapshot, table)
+        if complete_from_s > max(since.timestamp(), 0):
+            cutoff = format_local_time(snapshot, complete_from_s)
+            warnings.append(f"rows of {table} before {cutoff} have expired, so earlier alarms may be missing")
+    return warnings
+
+
+def _list_inputs(snapshot: InternalSnapshot, rule: AlarmRule) -> set[str]:
+    """Return the tables whose rows the rule is replayed on, including those behind views of jobs."""
+    if not (rule.table or rule.stream):
+        return {READINGS, READINGS_TEXT} if rule.reading else {READINGS}
+
+    names, pending = set(), {(rule.table or rule.stream).lower()}
+    while pending:
+        names |= pending
+        views = [entry for entry in snapshot.catalog if entry.kind == "view" and entry.name in pending]
+        pending = {name for view in views for name in view.reads} - names
+    return names
 
 
 def backtest_rules(

@@ -171,7 +171,7 @@ def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
 
 
 def _run_backtest(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.backtest import backtest_rules, can_replay
+    from edgewater_server.alarms.backtest import backtest_rules, can_replay, describe_expired_input
     from edgewater_server.alarms.definition.config import AlarmConfig
     from edgewater_server.alarms.table import remove_start_time
     from lake.cli.shared_options import print_table
@@ -182,6 +182,8 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
         device_details = make_metadata_lookup(read_registry(lake.snapshot()))
         _print_coverage_warnings(_measure_coverage(rules, arguments.dir))
         since = _parse_start_time(arguments.since)
+        for warning in describe_expired_input(lake.snapshot(), rules, since):
+            print(f"warning: {warning}", file=sys.stderr)
         occurrences = backtest_rules(lake, rules, device_details, since, _read_send_intervals(arguments.dir))
 
     rows = []
