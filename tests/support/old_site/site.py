@@ -6,14 +6,22 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import lake
 from tests.support.forked import run
 from tests.support.old_site.truth import ZONE, Truth
-from tests.support.processes import edgewater
+from tests.support.processes import Product, edgewater
+from tests.support.wait import until
+
+
+def _convert_to_utc(value: Any) -> Any:
+    return value.astimezone(UTC) if isinstance(value, datetime) else value
 
 
 @dataclass(frozen=True)
@@ -38,10 +46,23 @@ class OldSite:
         assert done.returncode == status, f"status {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done
 
+    def run_json(self, *arguments: str | Path) -> list[dict[str, Any]]:
+        """Run a command with `--json`, and return the object on each line."""
+        return [json.loads(line) for line in self.run(*arguments, "--json").stdout.splitlines()]
+
+    @contextmanager
+    def up(self) -> Iterator[Product]:
+        """Run `edgewater up` on free ports."""
+        with Product(self.folder, "up", edgewater("up", "--mqtt-port", "0", "--http-port", "0")) as product:
+            until(lambda: "Ctrl-C ends" in product.tail() or not product.alive, what="the last line of the start")
+            assert product.alive, product.tail()
+            yield product
+
     def query(self, sql: str, parameters: list[Any] | None = None) -> list[tuple[Any, ...]]:
-        """Return the rows of a query in the site's zone."""
+        """Return the rows of a query in the site's zone. Times are in UTC, where repeated hours compare properly."""
         with lake.open(self.data) as opened:
-            return [tuple(row.values()) for row in opened.query(sql, parameters, timezone=ZONE.key).dicts()]
+            rows = opened.query(sql, parameters, timezone=ZONE.key).dicts()
+        return [tuple(map(_convert_to_utc, row.values())) for row in rows]
 
     def read_sent(self, file: str) -> list[dict[str, Any]]:
         """Return the messages that a file receiver has got so far."""
