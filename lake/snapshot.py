@@ -128,9 +128,13 @@ class Snapshot:
         Raises:
             RejectError: The SQL is invalid, does anything other than read these tables, or exceeds a limit.
         """
-        return self._internal.query(
+        from lake.query.result import Result
+
+        note = self._explain_expired(sql, parameters, timeout_s, timezone, cancel)
+        result = self._internal.query(
             sql, parameters, timeout_s=timeout_s, memory_bytes=memory_bytes, timezone=timezone, cancel=cancel
         )
+        return Result(result.arrow(), note) if note else result
 
     def stream(
         self,
@@ -146,9 +150,13 @@ class Snapshot:
         """Run a query whose result may not fit in memory.
 
         Return a context manager whose value iterates once over `pyarrow.RecordBatch` objects of at most `batch_rows`
-        rows (by default a million). The other arguments and the errors are those of `query()`.
+        rows (by default a million). Afterwards, its `note` is that of a `Result`. The other arguments and the errors
+        are those of `query()`.
         """
-        return self._internal.stream(
+        from lake.query.expiry_notes import add_note
+
+        note = self._explain_expired(sql, parameters, timeout_s, timezone, cancel)
+        stream = self._internal.stream(
             sql,
             parameters,
             batch_rows=batch_rows,
@@ -157,6 +165,23 @@ class Snapshot:
             timezone=timezone,
             cancel=cancel,
         )
+        return add_note(stream, note)
+
+    def _explain_expired(
+        self,
+        sql: str,
+        parameters: QueryParameters | None,
+        timeout_s: float | None,
+        timezone: str | None,
+        cancel: Event | None,
+    ) -> str:
+        from lake.query.expiry_notes import explain_expired
+        from lake.query.limits import QueryLimits
+
+        if not isinstance(self._internal, InternalSnapshot):
+            return ""  # A console sends the note with the result.
+        limits = QueryLimits(timeout_s, cancel=cancel, timezone=self._internal.with_timezone(timezone).timezone)
+        return explain_expired(self._internal, sql, parameters, limits)
 
     def describe(
         self,

@@ -253,6 +253,8 @@ class Connection:
             tag = "SHOW" if statement.kind == "show" else f"SELECT {cursor.rows_fetched}"
         else:
             tag = self._run_once(portal)
+        if portal.cursor is not None and portal.cursor.note:
+            self._session.warnings.append(PostgresError("01000", portal.cursor.note))
         while self._session.warnings:
             self._channel.send(encode_error("WARNING", self._session.warnings.pop(0)))
         self._channel.send(frame(b"C", encode_strings(tag)))

@@ -21,6 +21,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.batch_sizes import split_for_text
 from lake.query.confined.client import check_tree_size
 from lake.query.errors import QueryCancelledError, QueryTimeoutError
+from lake.query.expiry_notes import explain_expired
 from lake.query.limits import QueryLimits
 
 from .catalog import CatalogDatabase, is_catalog_query
@@ -46,6 +47,8 @@ class Cursor:
         timeout_s: float = TIMEOUT_S,
     ) -> None:
         self.schema = schema
+        self.note = ""
+        """What the result may lack because of retention."""
         self.rows_fetched = 0
         """The number of rows that the latest `fetch()` has yielded."""
         self._batches: Iterator[pa.RecordBatch] | None = iter(batches)
@@ -137,9 +140,15 @@ class Query:
         with ExitStack() as resources, _translate_interruptions(self._timeout_s):
             resources.enter_context(self._hold_slot())
             source, sql, parameters = self._prepare()
+            note = self._explain_expired(sql, parameters) if source is self.snapshot else ""
             stream = source.stream(sql, parameters, batch_rows=BATCH_ROWS, **self._get_options())
             result = resources.enter_context(stream)
-            return Cursor(result.schema, split_for_text(result), resources.pop_all(), self._timeout_s)
+            cursor = Cursor(result.schema, split_for_text(result), resources.pop_all(), self._timeout_s)
+            cursor.note = note
+            return cursor
+
+    def _explain_expired(self, sql: str, parameters: Mapping[str, object]) -> str:
+        return explain_expired(self.snapshot, sql, parameters, QueryLimits(**self._get_options()))
 
     def _prepare(self) -> tuple[InternalSnapshot | CatalogDatabase, str, Mapping[str, object]]:
         """Return what runs the query, and the SQL and the parameters to give it."""

@@ -132,6 +132,9 @@ def _run_query(arguments: argparse.Namespace) -> None:
         else:
             writer.write_to_file(output_format, get_binary_stdout())
 
+    if result.note:
+        print(f"note: {result.note}", file=sys.stderr)
+
 
 def _choose_timezone(arguments: argparse.Namespace) -> str | None:
     if arguments.timezone is not None:

@@ -6,6 +6,7 @@ the years 1 to 9999.
 
 from __future__ import annotations
 
+import html
 import io
 from collections.abc import Collection
 from importlib import import_module
@@ -38,8 +39,9 @@ class Result:
         {"device": "p1", "bar": 2.5}
     """
 
-    def __init__(self, table: pa.Table) -> None:
+    def __init__(self, table: pa.Table, note: str = "") -> None:
         self._table = table
+        self._note = note
 
     def __len__(self) -> int:
         return int(self._table.num_rows)
@@ -48,17 +50,24 @@ class Result:
         return f"<Result of {count_of(len(self), 'row')}: {', '.join(map(escape_text, self.columns))}>"
 
     def __str__(self) -> str:
-        return self.render(_ROWS_PRINTED, hint=".df(), .pl(), .arrow() give all")
+        text = self.render(_ROWS_PRINTED, hint=".df(), .pl(), .arrow() give all")
+        return f"{text}\nnote: {self._note}" if self._note else text
 
     def _repr_html_(self) -> str:
         """Jupyter's hook for showing an object."""
         from lake.output.html_table import format_html_table
 
-        return format_html_table(self._table)
+        table = format_html_table(self._table)
+        return f"{table}<p>{html.escape(self._note)}</p>" if self._note else table
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """The Arrow PyCapsule interface."""
         return self._table.__arrow_c_stream__(requested_schema)
+
+    @property
+    def note(self) -> str:
+        """What the result may lack because the query asks for a time whose rows have expired, or an empty string."""
+        return self._note
 
     @property
     def columns(self) -> list[str]:

@@ -63,7 +63,7 @@ class RemoteLake(Lake):
         """Run one SELECT statement on the latest snapshot. See `Lake.query()`."""
         timezone = _choose_timezone(timezone, self.timezone)
         command = _build_query(None, sql, parameters, timeout_s, memory_bytes, timezone)
-        return Result(_fetch(self._address, command, memory_bytes))
+        return _fetch_result(self._address, command, memory_bytes)
 
     def snapshot(self, at: int | str | datetime | None = None, *, keep_s: float = SNAPSHOT_KEPT_S) -> Snapshot:
         """Return a snapshot that the console keeps for up to `keep_s`. See `Lake.snapshot()`."""
@@ -128,10 +128,22 @@ class RemoteSnapshot:
         timezone: str | None = None,
     ) -> pa.Table:
         """Read rows of `table` into a `pyarrow.Table`. See `Table.scan()`."""
+        return self.fetch_scan(table, columns, device, start, end, timezone).arrow()
+
+    def fetch_scan(
+        self,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        timezone: str | None,
+    ) -> Result:
+        """Return the rows of `scan()` with their note."""
         names = None if columns is None else list(columns)
         timezone = _choose_timezone(timezone, self.timezone)
         command = Scan(self._id, table, names, device, _format_time(start), _format_time(end), timezone)
-        return _fetch(self._address, command)
+        return _fetch_result(self._address, command)
 
     def query(
         self,
@@ -146,7 +158,7 @@ class RemoteSnapshot:
         """Run one SELECT statement. See `Snapshot.query()`."""
         timezone = _choose_timezone(timezone, self.timezone)
         command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone)
-        return Result(_fetch(self._address, command, memory_bytes, cancel))
+        return _fetch_result(self._address, command, memory_bytes, cancel)
 
     def stream(
         self,
@@ -185,7 +197,7 @@ class RemoteSnapshot:
         """Return the schema of a query's result without running it. See `Snapshot.describe()`."""
         timezone = _choose_timezone(timezone, self.timezone)
         command = _build_query(self._id, sql, parameters, timeout_s, memory_bytes, timezone, schema_only=True)
-        return _fetch(self._address, command, cancel=cancel).schema
+        return _fetch_result(self._address, command, cancel=cancel).schema
 
 
 class RemoteTable(Table):
@@ -211,14 +223,19 @@ class RemoteTable(Table):
         timezone: str | None = None,
     ) -> Result:
         """Read rows. See `Table.scan()`."""
-        return Result(self._source.scan(self.name, columns, device, start, end, timezone=timezone))
+        return self._source.fetch_scan(self.name, columns, device, start, end, timezone)
 
 
-def _fetch(
+def _fetch(address: ConsoleAddress, command: Command) -> pa.Table:
+    return _fetch_result(address, command).arrow()
+
+
+def _fetch_result(
     address: ConsoleAddress, command: Command, memory_bytes: int | None = None, cancel: Event | None = None
-) -> pa.Table:
+) -> Result:
     with send_command(address, command, cancel=cancel) as result:
-        return read_all(result, QueryLimits(memory_bytes=memory_bytes))
+        rows = read_all(result, QueryLimits(memory_bytes=memory_bytes))
+        return Result(rows, result.note)
 
 
 def _build_query(

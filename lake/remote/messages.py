@@ -3,7 +3,8 @@
 A request is JSON: `{"version": 1, "command": {"type": "query", "sql": ...}}`. The response is an Arrow IPC stream. Its
 last batch is empty, and has the metadata END_KEY: an empty value for success, or else an error as JSON. Arrow itself
 takes a stream that stops between two batches for a complete one, so a client must insist on this batch. An error before
-the stream begins is the JSON body of a response with status 400 or 503.
+the stream begins is the JSON body of a response with status 400 or 503. If the result has a note, an empty batch with
+the metadata NOTE_KEY comes first.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from .parameters import Parameter
 __all__ = [
     "END_KEY",
     "MEDIA_TYPE",
+    "NOTE_KEY",
     "ROUTE",
     "SNAPSHOT_KEPT_S",
     "Command",
@@ -41,6 +43,7 @@ VERSION = 1
 ROUTE = "/api/arrow"
 MEDIA_TYPE = "application/vnd.apache.arrow.stream"
 END_KEY = b"edgewater.end"
+NOTE_KEY = b"edgewater.note"
 SNAPSHOT_KEPT_S = 3600.0
 """The longest time for which the console keeps a snapshot. The lake keeps its files for as long."""
 

@@ -25,7 +25,7 @@ from lake.query.engine import ResultStream
 from lake.query.errors import QueryCancelledError
 
 from .address import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, ConsoleAddress
-from .messages import END_KEY, MEDIA_TYPE, ROUTE, Command, decode_error, encode_request
+from .messages import END_KEY, MEDIA_TYPE, NOTE_KEY, ROUTE, Command, decode_error, encode_request
 
 __all__ = ["RemoteStream", "send_command"]
 
@@ -84,6 +84,8 @@ class RemoteStream(ResultStream):
                 batch, metadata = self._read_next()
             if metadata is not None and END_KEY in metadata:
                 break
+            if metadata is not None and NOTE_KEY in metadata:
+                self.note = metadata[NOTE_KEY].decode(errors="replace")
             step = self._batch_rows or batch.num_rows or 1
             yield from (batch.slice(start, step) for start in range(0, batch.num_rows, step))
         if metadata[END_KEY]:

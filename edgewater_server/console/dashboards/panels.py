@@ -17,7 +17,7 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.alarms.table import remove_start_time
-from edgewater_server.console.devices.device_history import choose_step, query_lines, round_range
+from edgewater_server.console.devices.device_history import choose_step, explain_expired_range, query_lines, round_range
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width, query_use
 from edgewater_server.console.reading_kinds.macro_input import Series
@@ -31,6 +31,7 @@ from lake.query.attempts import count_lost_s
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
+from lake.query.expiry_notes import explain_expired
 from lake.query.fixed_interval import FixedInterval
 from lake.query.syntax.syntax_tree import list_parameters
 
@@ -68,6 +69,7 @@ def query_dashboard(
     reader = _PanelReader(snapshot, fleet, view, (start, end), now_s)
     reader.prefetch(dashboard.panels)
     selection = view.selection
+    expiry_note = explain_expired_range(snapshot.with_timezone(view.timezone), start)
     return {
         "from": start,
         "to": end,
@@ -76,7 +78,7 @@ def query_dashboard(
         "site": selection.site,
         "devices": selection.devices,
         "label": fleet.get_label(selection.device) if selection.device else selection.site or selection.devices,
-        "note": fleet.explain(selection),
+        "note": f"{fleet.explain(selection)} {expiry_note}".strip(),
         "sites": fleet.list_sites(),
         "labels": fleet.list_labels(),
         "counters_and_states": fleet.list_counters_and_states(),
@@ -288,6 +290,8 @@ class _PanelReader:
         try:
             check_tree_size(panel.sql, QueryLimits(timeout_s))
             parameters = self._choose_parameters(panel)
+            limits = QueryLimits(timeout_s, MEMORY_BYTES, timezone=self._sql_snapshot.timezone, is_confined=True)
+            note = f"{self._explain(panel)} {explain_expired(self._sql_snapshot, panel.sql, parameters, limits)}"
             with self._sql_snapshot.stream(
                 panel.sql,
                 parameters,
@@ -297,7 +301,7 @@ class _PanelReader:
                 is_confined=True,
             ) as result:
                 preview = preview_result(result, SQL_CHART_ROWS_MAX)
-            return {**preview, "parameters": list(parameters), "note": self._explain(panel)}
+            return {**preview, "parameters": list(parameters), "note": note.strip()}
         except QueryTimeoutError:
             raise RejectError(
                 f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "

@@ -19,7 +19,8 @@ from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.confined.client import check_tree_size
-from lake.query.engine import BatchStream, stream_query
+from lake.query.engine import BatchStream, ResultStream, stream_query
+from lake.query.expiry_notes import add_note, explain_expired
 from lake.query.limits import QueryLimits
 from lake.query.name_resolution import prepare_query
 from lake.remote import messages
@@ -62,7 +63,8 @@ def run_command(
     if isinstance(command, messages.DescribeTable):
         return _provide(table.schema.empty_table())
     prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
-    return stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True)
+    note = table.explain_expired(command.start or command.end, limits.timezone)
+    return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)
 
 
 def _start_query(
@@ -75,7 +77,9 @@ def _start_query(
     check_tree_size(command.sql, limits)
 
     if not command.schema_only:
-        return stream_query(*prepare_query(snapshot, command.sql, parameters, limits), batch_rows=BATCH_ROWS, keep=True)
+        note = explain_expired(snapshot, command.sql, parameters, limits)
+        prepared = prepare_query(snapshot, command.sql, parameters, limits)
+        return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)
     schema = snapshot.with_timezone(limits.timezone).describe(
         command.sql,
         parameters,
@@ -118,7 +122,10 @@ def encode_stream(result: BatchStream) -> Iterator[bytes]:
     outcome = b""
     # Arrow's own threads would compete with the query's, and hold on to memory.
     options = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+    empty = pa.record_batch([pa.nulls(0, field.type) for field in result.schema], schema=result.schema)
     with pa.ipc.new_stream(output, result.schema, options=options) as writer:
+        if isinstance(result, ResultStream) and result.note:
+            writer.write_batch(empty, custom_metadata={messages.NOTE_KEY: result.note})
         try:
             for batch in result:
                 writer.write_batch(batch)
@@ -127,6 +134,5 @@ def encode_stream(result: BatchStream) -> Iterator[bytes]:
                 output.truncate()
         except EdgewaterError as error:
             outcome = messages.encode_error(error)
-        empty = pa.record_batch([pa.nulls(0, field.type) for field in result.schema], schema=result.schema)
         writer.write_batch(empty, custom_metadata={messages.END_KEY: outcome})
     yield output.getvalue()

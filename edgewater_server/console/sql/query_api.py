@@ -22,6 +22,8 @@ from edgewater_server.console.busy_error import BusyError
 from lake.internal_snapshot import InternalSnapshot
 from lake.output.output_formats import format_cells, is_number, write_csv
 from lake.query.batch_sizes import split_for_text
+from lake.query.expiry_notes import add_note, explain_expired
+from lake.query.limits import QueryLimits
 
 from .large_values import ResultValues
 from .query_chart import ROWS_MAX, QueryChart
@@ -57,9 +59,12 @@ def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]
     if not _query_slots.acquire(timeout=TIMEOUT_S):
         raise BusyError(f"{CONCURRENT_QUERIES_MAX} other queries are running; try again in a moment")
     try:
-        with snapshot.stream(
+        limits = QueryLimits(TIMEOUT_S, MEMORY_BYTES, timezone=snapshot.timezone, is_confined=True)
+        note = explain_expired(snapshot, sql, None, limits)
+        stream = snapshot.stream(
             sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS, is_confined=True
-        ) as result:
+        )
+        with add_note(stream, note) as result:
             yield result
     finally:
         _query_slots.release()
@@ -70,6 +75,8 @@ def preview_query(snapshot: InternalSnapshot, sql: str) -> dict[str, Any]:
     started_s = time.monotonic()
     with stream_query(snapshot, sql) as result:
         preview = preview_result(result, with_values=True)
+    if result.note:
+        preview["note"] = result.note
     return {**preview, "seconds": time.monotonic() - started_s, "transaction": snapshot.transaction}
 
 

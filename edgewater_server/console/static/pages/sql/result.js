@@ -2,7 +2,7 @@
 
 import { download } from "../../shared/api.js";
 import { quoteForShell, withDirectory } from "../../shared/commands.js";
-import { Button, Choice, ErrorNotice } from "../../shared/controls.js";
+import { Button, Choice, ErrorNotice, Warnings } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
@@ -130,6 +130,7 @@ export function QueryResult(props) {
       </div>
     </div>
     <${ErrorNotice} error=${downloadError} />
+    <${Warnings} sentences=${result.note ? [result.note] : []} />
     <${isChart ? ResultChart : ResultTable} ...${props} />
     ${isSaving && dialog}
   `;
