@@ -88,6 +88,7 @@ __all__ = ["ConsoleApp"]
 
 BODY_BYTES_MAX = 1_000_000
 ALARMS_SHOWN_S = 30 * 86_400
+_NOTE_HEADER = "edgewater-note"
 _CHUNK_CHARACTERS = 1 << 16
 
 
@@ -366,6 +367,8 @@ class ConsoleApp:
         user, visible = request.scope["user"], request.scope["visible"]
         download = downloads.write(snapshot, request.query_params, user, visible, time.time())
         headers = {"content-disposition": f'attachment; filename="{download.name}"'}
+        if download.note:
+            headers[_NOTE_HEADER] = download.note
         return StreamingResponse(_read_chunks(download.file), headers=headers, media_type=download.media_type)
 
     async def _serve_dashboard_request(self, handler: DashboardHandler, request: Request) -> Response:

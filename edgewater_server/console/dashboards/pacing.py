@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakValueDictionary
 
-from edgewater.errors import RetryError
+from edgewater_server.console.busy_error import BusyError
 
 from .document import PANELS_MAX
 
@@ -77,7 +77,7 @@ class RefreshPacer:
         """Return the result of `compute`, or a recent one with an equal `key`, with the pause as `refresh_s`.
 
         `viewer` is the name of the user if that is a limited viewer.
-        Raise the error of `compute`, or RetryError if too many other answers are being computed.
+        Raise the error of `compute`, or BusyError if too many other answers are being computed.
         """
         now_s = self._clock()
         self._refreshes = {other: item for other, item in self._refreshes.items() if item.expires_at_s > now_s}
@@ -86,7 +86,7 @@ class RefreshPacer:
             pending = self._lanes[lane].pending
             has_used_share = viewer is not None and pending.count(owner) >= PENDING_PER_VIEWER_MAX
             if has_used_share or len(pending) >= PENDING_MAX:
-                raise RetryError(_BUSY)
+                raise BusyError(_BUSY)
 
             pending.append(owner)
             refresh = self._refreshes[key] = _Refresh()
@@ -105,7 +105,7 @@ class RefreshPacer:
                         await held.enter_async_context(own_slots)
                         await held.enter_async_context(lane.slots)
                 except TimeoutError:
-                    raise RetryError(_BUSY) from None
+                    raise BusyError(_BUSY) from None
                 started_s = self._clock()
                 try:
                     answer = await asyncio.wrap_future(lane.threads.submit(compute))

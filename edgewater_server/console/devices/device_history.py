@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from lake.derived.hours import HOURS_INPUTS, select_hours
+from lake.expired_rows import find_complete_from_s, find_hours_complete_from_s, format_local_time
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.caches.per_file_cache import query_per_file
 from lake.query.engine import QueryLimits, run_internal_query, run_query
@@ -34,6 +35,7 @@ __all__ = [
     "POINTS_MAX",
     "READINGS_MAX",
     "choose_step",
+    "explain_expired_range",
     "finite_or_none",
     "parse_limit",
     "query_last_values",
@@ -95,7 +97,26 @@ def query_series(
         "step": step,
         "readings": readings[:READINGS_MAX],
         "more": max(0, len(readings) - READINGS_MAX),
+        **({"note": note} if (note := explain_expired_range(snapshot, start)) else {}),
     }
+
+
+def explain_expired_range(snapshot: InternalSnapshot, start: int) -> str:
+    """Return what the charts of a range that begins at `start` lack because of retention, or ""."""
+    minutes_from = find_complete_from_s(snapshot, _MINUTES)
+    if start >= minutes_from:
+        return ""
+
+    charts_from = min(find_hours_complete_from_s(snapshot), minutes_from)
+    sentences = []
+    if start < charts_from:
+        sentences.append(f"Values before {format_local_time(snapshot, charts_from)} have expired, and may be missing.")
+    if charts_from < minutes_from:
+        sentences.append(
+            f"Before {format_local_time(snapshot, minutes_from)}, only whole hours are left, "
+            "and the use of counters and the states are unknown."
+        )
+    return " ".join(sentences)
 
 
 def query_lines(
@@ -108,8 +129,13 @@ def query_lines(
     """Return the step that was used, and the lists of `query_series()` by device and reading name.
 
     `device_range` has the devices, and a start and an end that are whole minutes. `only` limits the result to some
-    pairs of a device and a name. The step is a minute if a shorter one was requested but is not available.
+    pairs of a device and a name. The step is a minute if a shorter one was requested but is not available, and
+    an hour if only hours are left at the start.
     """
+    minutes_from = find_complete_from_s(snapshot, _MINUTES)
+    if device_range[1] < minutes_from and find_hours_complete_from_s(snapshot) < minutes_from:
+        step = max(step, _HOUR_S)
+
     if step < _HOUR_S:
         steps = _query_buckets(snapshot, _MINUTES, device_range, max(step, _MINUTE_S), names)
     else:

@@ -13,6 +13,7 @@ from typing import Any
 from edgewater.protocol.sibling_columns import find_siblings
 from edgewater_server.alarms.value_sources import explain_unusable_column, is_stream, select_values
 from lake.devices.reading_settings import get_reading_setting
+from lake.expired_rows import find_complete_from_s, format_local_time
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.views.future_rows import SEEN_AT_SQL
 from lake.tables.schema import BUILTIN_TABLES
@@ -65,7 +66,12 @@ def query_stream_columns(
         queried += 1
         if line := _query_line(snapshot, select_values(snapshot, stream, [name]), (device, start, end), step):
             results.append({**describe_column(registry_values, stream, name), **line})
-    return {"from": start, "to": end, "step": step, "columns": results, "more": len(columns) - queried}
+    answer = {"from": start, "to": end, "step": step, "columns": results, "more": len(columns) - queried}
+
+    complete_from = max((find_complete_from_s(snapshot, stream) for stream, _ in columns), default=start)
+    if start < complete_from:
+        answer["note"] = f"Rows before {format_local_time(snapshot, complete_from)} have expired, and may be missing."
+    return answer
 
 
 def _list_numeric_columns(snapshot: InternalSnapshot, stream: str) -> list[str]:

@@ -140,6 +140,7 @@ declare namespace Api {
     readings: (Buckets & { name: string })[];
     more: number;
     units?: Record<string, string>;
+    note?: string;
   }
   interface ColumnDetails {
     stream: string;
@@ -154,6 +155,7 @@ declare namespace Api {
   interface StreamColumns extends Grid {
     columns: StreamColumn[];
     more: number;
+    note?: string;
   }
 
   // Counters and states
@@ -236,6 +238,8 @@ declare namespace Api {
     /** The arrays and bytes by "row:column". A panel's result has none. */
     large_values?: Record<string, LargeValue>;
     large_values_left_out?: number;
+    /** What the result may lack because of retention. */
+    note?: string;
   }
   interface LargeValue {
     kind: "JPEG" | "PNG" | "bytes" | "float32" | "float64";

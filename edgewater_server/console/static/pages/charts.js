@@ -30,7 +30,7 @@ import { changeUrl, useUrlParams } from "../shared/url.js";
 /** @import { TimeRange } from "../shared/time_range.js" */
 /** @typedef {{ device: string, name: string }} Reading */
 /** @typedef {Reading & { unit?: string, buckets: Api.Buckets, line: Line }} History */
-/** @typedef {Api.Grid & { histories: History[] }} Charts */
+/** @typedef {Api.Grid & { histories: History[], note?: string }} Charts */
 
 const LINES_MAX = 12;
 const DEFAULT_RANGE = { last: 86400 };
@@ -66,7 +66,7 @@ async function loadCharts(readings, range) {
       return get("series", [["device", device], ...common, ...names]);
     }),
   );
-  const { from, to } = answers[0];
+  const { from, to, note } = answers[0];
   const step = Math.max(...answers.map((answer) => answer.step));
   const histories = readings.map((reading, style) => {
     const answer = answers[devices.indexOf(reading.device)];
@@ -76,7 +76,7 @@ async function loadCharts(readings, range) {
     const unit = new Map(Object.entries(answer.units ?? {})).get(reading.name);
     return { ...reading, unit, buckets, line: lineFromBuckets(buckets, from, style) };
   });
-  return { from, to, step, histories };
+  return { from, to, step, histories, note };
 }
 
 /**
@@ -146,6 +146,7 @@ function ChartsAndTable({ charts, onRemove }) {
   const shown = rows.map(({ device, line }) => ({ device, label: device, ageS: getShortfall(line.at, charts) }));
   return html`
     <${Warnings} sentences=${overview ? listDeviceDelays(overview, shown) : []} />
+    <${Warnings} sentences=${charts.note ? [charts.note] : []} />
     <div id="plots">${plots}</div>
     <p class="soft small">${explainChart(charts.step)} Drag to zoom in, and press Escape to go back.</p>
     <${Table} label="Lines" columns=${buildColumns(cursorAt, onRemove)} rows=${rows} />

@@ -162,6 +162,7 @@ export async function download(fileName, path, body) {
 
 /**
  * Save the answer to a GET under the name that the server gives it. A plain link could not show an error.
+ * Return the server's note on what the file lacks, which may be empty.
  * @param {string} path
  * @param {Params} params
  */
@@ -169,6 +170,7 @@ export async function downloadAttachment(path, params) {
   const response = await whileLoading(send(path, params, {}));
   const [, fileName = path] = /filename="?([^";]+)/.exec(response.headers.get("content-disposition") ?? "") ?? [];
   saveFile(fileName, await whileLoading(response.blob().catch(throwCutOff)));
+  return response.headers.get("edgewater-note") ?? "";
 }
 
 /**

@@ -1,7 +1,7 @@
 // The button and the dialog that download the readings of a time range.
 
 import { downloadAttachment } from "./api.js";
-import { Button, Dialog, ErrorNotice, GuardedButton, handleValue } from "./controls.js";
+import { Button, Dialog, ErrorNotice, GuardedButton, handleValue, Warnings } from "./controls.js";
 import { settle } from "./hooks.js";
 import { html, useState } from "./preact.js";
 import { describeRange, resolveNow } from "./range_picker.js";
@@ -20,6 +20,7 @@ import { zone } from "./time.js";
 function DownloadDialog({ range, selection, label, streams = [], onClose }) {
   const [stream, setStream] = useState("");
   const [isBusy, setBusy] = useState(false);
+  const [note, setNote] = useState("");
   const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
 
   const save = async (/** @type {string} */ format) => {
@@ -29,7 +30,8 @@ function DownloadDialog({ range, selection, label, streams = [], onClose }) {
     const outcome = await settle(downloadAttachment("download", given));
     setBusy(false);
     setError(outcome.error);
-    if (!outcome.error) {
+    setNote(outcome.data ?? "");
+    if (!outcome.error && !outcome.data) {
       onClose();
     }
   };
@@ -49,6 +51,7 @@ function DownloadDialog({ range, selection, label, streams = [], onClose }) {
         <p>${safeText(label)}<br /><span class="soft">${describeRange(range)}</span></p>
         ${streams.length > 0 && streamChoice}
         <${ErrorNotice} error=${error} />
+        <${Warnings} sentences=${note ? [`The file is saved. ${note}`] : []} />
         <div class="bar">
           <${GuardedButton} class="main" isPossible=${!isBusy} onClick=${() => save("xlsx")}>Excel workbook<//>
           <${GuardedButton} isPossible=${!isBusy} onClick=${() => save("csv")}>CSV<//>

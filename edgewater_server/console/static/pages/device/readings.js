@@ -2,7 +2,7 @@
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
-import { ErrorNotice } from "../../shared/controls.js";
+import { ErrorNotice, Warnings } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { NO_BUCKETS } from "../../shared/lines.js";
 import { clamp, countOf } from "../../shared/numbers.js";
@@ -162,8 +162,9 @@ function StreamColumns({ device, range, alarms }) {
   if (!data) {
     return html`<${ErrorNotice} error=${error} reload=${reload} />`;
   }
+  const warning = html`<${Warnings} sentences=${data.note ? [data.note] : []} />`;
   if (!data.columns.length && !device.values.length) {
-    return html`<p class="soft">No numbers in this time range. ${OTHER_TABLES}</p>`;
+    return html`${warning}<p class="soft">No numbers in this time range. ${OTHER_TABLES}</p>`;
   }
   const measurements = data.columns.filter((column) => !hasKind(device, column));
   const charts = measurements.map(
@@ -171,6 +172,7 @@ function StreamColumns({ device, range, alarms }) {
       html`<${Reading} key="${column.stream}.${column.name}" column=${column} grid=${data} alarms=${alarms} />`,
   );
   return html`
+    ${warning}
     ${charts}
     ${data.more > 0 && html`<p class="soft small">${countOf(data.more, "more column")} not shown.</p>`}
   `;
@@ -202,6 +204,7 @@ function History({ device, range, series, alarms }) {
     </p>
   `;
   return html`
+    <${Warnings} sentences=${series.note && device.values.length ? [series.note] : []} />
     ${hasKinds && html`<${CountersAndStates} device=${device} range=${range} alarms=${alarms} />`}
     ${charts}
     <${StreamColumns} device=${device} range=${range} alarms=${alarms} />

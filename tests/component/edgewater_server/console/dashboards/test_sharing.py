@@ -227,7 +227,8 @@ def test_user_has_one_download_at_a_time(page, monkeypatch):
     with ThreadPoolExecutor() as pool:
         pool.submit(get, page, "oak", "download", format="xlsx")
         assert started.wait(DEADLINE_S)
-        statuses = [get(page, user, "download").status_code for user in ("oak", "elm")]
+        second, other = (get(page, user, "download") for user in ("oak", "elm"))
         release.set()
-    assert statuses == [503, 200]
+    assert (second.status_code, other.status_code) == (503, 200)
+    assert second.json()["error"].startswith("your previous download is still being written")
     assert get(page, "oak", "download").status_code == 200
