@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
-from lake.query.caches.file_summaries import SUMMARIZED_TABLES, TimeRange, measure_time_range, read_time_ranges
+from lake.query.caches.file_summaries import TimeRange, measure_time_range, read_time_ranges
 from lake.query.relations import Relation
-
-if TYPE_CHECKING:
-    from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["TimedTable"]
 
@@ -24,10 +20,9 @@ class TimedTable:
     ranges: dict[str, TimeRange]
 
     @classmethod
-    def load(cls, snapshot: InternalSnapshot, relation: Relation, column: str = "ts") -> TimedTable:
-        """Read the footers that are not cached. Raise RejectError if one is damaged."""
+    def load(cls, relation: Relation, column: str, summaries: Mapping[str, str]) -> TimedTable:
+        """Read the footers that are not cached, from `summaries` if possible. Raise RejectError if one is damaged."""
         files = relation.files or []
-        summaries = snapshot.summaries(relation.name) if relation.name in SUMMARIZED_TABLES else {}
         ranges = read_time_ranges([summaries.get(file, file) for file in files], relation.filesystem, column)
         return cls(relation, column, dict(zip(files, ranges, strict=True)))
 

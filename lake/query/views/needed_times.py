@@ -95,6 +95,11 @@ class NeededTimes:
     def _describe(self, name: str) -> Source:
         """Return a source with the columns that this statement sees. Unlike a job, it needs no versions."""
         relation = self._relations.get(name.removesuffix(PARTIALS_SUFFIX))
+        if self._is_wide_view(name):
+            # A job may see other columns than the statement, so only the first two are certain.
+            if relation is None or any(other.startswith(f"{WIDE} of ") for other in self._relations):
+                return Source(name, ("device", "ts"), "", (), "ts", is_missing=True)
+            return Source(name, tuple(column.name for column in relation.columns), "", (), "ts")
         if relation is None:
             raise RejectError(f"{name} is not a table or view of the lake")
 
@@ -105,12 +110,10 @@ class NeededTimes:
             return describe_source(self._snapshot, name)
         if relation.select is None:
             return describe_table(name, relation.columns)
-        if name == WIDE:
-            # A job's view may see other columns than these.
-            has_variants = any(other.startswith(f"{WIDE} of ") for other in self._relations)
-            columns = tuple(column.name for column in relation.columns)
-            return Source(name, columns[:2] if has_variants else columns, "", (), "ts", is_missing=has_variants)
         return Source(name, (), "", (), is_missing=True)
+
+    def _is_wide_view(self, name: str) -> bool:
+        return name == WIDE and name not in self._snapshot.tables and name not in self._merged
 
     def _apply_condition(self, condition: Condition, scan_number: int, bounds: Mapping[str, Span]) -> Span:
         """Return the times of a scan on which the rows that meet `condition` depend."""
@@ -139,16 +142,15 @@ class NeededTimes:
     def _require(self, source: Source, span: Span) -> None:
         """Note that the statement needs the rows of `source` in `span`, and those from which they are computed."""
         name = source.name.removesuffix(PARTIALS_SUFFIX)
-        relation = self._relations[name]
-        if name in self._merged:
-            self._require_stored_table(self._merged[name], source.time, span)
-        elif relation.select is None:
-            self._add_span(name, span)
-        elif name == WIDE:
+        if self._is_wide_view(name):
             self._add_span(READINGS, span)
             self._add_span(READINGS_TEXT, span)
+        elif name in self._merged:
+            self._require_stored_table(self._merged[name], source.time, span)
+        elif self._relations[name].select is None:
+            self._add_span(name, span)
         else:
-            self._require_whole(relation)
+            self._require_whole(self._relations[name])
 
     def _require_stored_table(self, table: MergedTable, time: str | None, span: Span) -> None:
         stored = self._relations.get(name_stored_rows(table.entry.name))

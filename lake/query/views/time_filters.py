@@ -7,8 +7,9 @@ own filters. `time_conditions.py` finds them, and `needed_times.py` follows them
 Guarantees: the answer does not change. Bounds are evaluated under the statement's limits, in a query process if it is
 confined. If anything fails, the statement runs on the whole tables and reports its own error.
 
-Limits: this is done if the tables have at least `ROWS_MIN` rows. A statement that reads the clock must start within
-`CLOCK_AHEAD_US`, and the clock must not be set back by more than `CLOCK_BEHIND_US` meanwhile.
+Limits: this is done if the tables have at least `ROWS_MIN` rows. A plain range on a table with up to `FILES_MAX` files
+is left to DuckDB. A statement that reads the clock must start within `CLOCK_AHEAD_US`, and the clock must not be set
+back by more than `CLOCK_BEHIND_US` meanwhile.
 """
 
 from __future__ import annotations
@@ -39,13 +40,15 @@ if TYPE_CHECKING:
     from lake.derived.merged_table import MergedTable
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["CLOCK_AHEAD_US", "CLOCK_BEHIND_US", "ROWS_MIN", "restrict_times"]
+__all__ = ["CLOCK_AHEAD_US", "CLOCK_BEHIND_US", "FILES_MAX", "ROWS_MIN", "restrict_times"]
 
 _HOUR_US = 60 * MINUTE_US
 _DAY_US = 24 * _HOUR_US
 
 ROWS_MIN = 30_000
 """Fewer rows are read faster than their filter is planned."""
+FILES_MAX = 12
+"""DuckDB skips this many files about as fast as a plain range is planned."""
 CLOCK_BEHIND_US = _HOUR_US
 CLOCK_AHEAD_US = _DAY_US
 
@@ -57,6 +60,7 @@ _CLOCK_KEYWORD = re.compile(r"\b(current_date|current_timestamp|localtimestamp)\
 
 _cached_bounds: dict[tuple[str, str], dict[str, Span]] = {}
 """The values of bounds without parameters, by the SQL that evaluates them and its zone."""
+_filtered_tables: set[str] = set()
 
 
 def restrict_times(
@@ -74,9 +78,10 @@ def restrict_times(
 
     try:
         merged = snapshot.find_merged_tables(" ".join(relation.name for relation in relations if relation.select))
-        if not any(_needs_range(snapshot, read, merged) for read in reads) or _hides_clock(relations):
+        needs_range = any(_needs_range(snapshot, read, merged) for read in reads)
+        if not (needs_range or _gains_from_fewer_files(relations)) or _hides_clock(relations):
             return relations
-        tables = _load_tables(snapshot, relations)
+        tables = _load_tables(relations)
         if sum(item.rows for table in tables.values() for item in table.ranges.values()) < ROWS_MIN:
             return relations
 
@@ -109,6 +114,17 @@ def _needs_range(snapshot: InternalSnapshot, read: TableRead, merged: Sequence[M
     return any(table.entry.name == read.table and _is_long(table.changed) for table in merged)
 
 
+def _gains_from_fewer_files(relations: Sequence[Relation]) -> bool:
+    """Return True if a table has many files, and this process has filtered it before.
+
+    DuckDB opens each file for every query, whereas their ranges are read once. A single query gains nothing by that.
+    """
+    names = {relation.name for relation in relations if len(relation.files or ()) > FILES_MAX}
+    is_repeated = not names.isdisjoint(_filtered_tables)
+    _filtered_tables.update(names)
+    return is_repeated
+
+
 def _is_long(pending: Region) -> bool:
     now_us = time.time_ns() // 1000
     return sum(max(0, min(span.end, now_us) - span.start) for span in pending) > _PENDING_US_MAX
@@ -123,13 +139,13 @@ def _hides_clock(relations: Sequence[Relation]) -> bool:
     return False
 
 
-def _load_tables(snapshot: InternalSnapshot, relations: Sequence[Relation]) -> dict[str, TimedTable]:
+def _load_tables(relations: Sequence[Relation]) -> dict[str, TimedTable]:
     """Return the relations that have files and a time axis, by name."""
     tables = {}
     for relation in relations:
         axis = find_time_axis(relation.reading_columns or relation.columns)
         if relation.files and axis is not None:
-            tables[relation.name] = TimedTable.load(snapshot, relation, axis)
+            tables[relation.name] = TimedTable.load(relation, axis, {})  # Listing summaries costs a request.
     return tables
 
 

@@ -6,7 +6,8 @@ their bound plan shows. Each of the others is computed into a table before the c
 Guarantees: a job's view has the same rows for all readers. An expression counts as depending on the zone unless it is
 known not to.
 
-Limits: such a view is computed whole, whatever the reader's filter, within the query's limits on time and memory.
+Limits: such a view is computed for all devices and for the times that `time_filters.py` leaves, within the query's
+limits on time and memory.
 """
 
 from __future__ import annotations

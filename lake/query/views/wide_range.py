@@ -69,7 +69,7 @@ def restrict_wide(
         table_names.append(READINGS_TEXT)
 
     try:
-        tables = [TimedTable.load(snapshot, by_name[name]) for name in table_names]
+        tables = [TimedTable.load(by_name[name], "ts", snapshot.summaries(name)) for name in table_names]
         ranges = [item for table in tables for item in table.list_ranges()]
         is_finite = all(item.low_us > -_TIME_US_MAX and item.high_us < _TIME_US_MAX for item in ranges)
         if sum(item.rows for item in ranges) < LAKE_ROWS_MIN or not is_finite:

@@ -84,6 +84,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
         job = build_job(kind="view", **VIEWS)
         job.sql("kept_means", MEANS, stored=True)
+        job.sql("kept_wide", "SELECT ts, a FROM wide", stored=True)
         register_job(commits, job, warns=False)
 
     for path in old_files:
@@ -145,6 +146,7 @@ def clients(directory: Path, snapshot: InternalSnapshot) -> Iterator[Clients]:
         ("FROM means WHERE start > now() - INTERVAL 2 HOUR AND start <= now()", None, 2),
         ("FROM days WHERE day = current_date - 1 OR day = current_date - 2", None, 2),
         (f"FROM kept_means WHERE {YESTERDAY('start')}", None, 24),
+        ("FROM kept_wide WHERE ts::DATE = current_date - 1", None, 24),
         (f"FROM means LEFT JOIN devices USING (device) WHERE {YESTERDAY('start')}", None, 24),
         (f"WITH day AS (FROM means WHERE {YESTERDAY('start')}) SELECT sum(mean) OVER () FROM day", None, 24),
     ],
@@ -197,6 +199,17 @@ def test_question_that_may_need_the_history_keeps_the_old_files(snapshot: Intern
 def test_plain_range_is_left_to_duckdb(snapshot: InternalSnapshot, sql: str, monkeypatch) -> None:
     monkeypatch.delattr(needed_times, "NeededTimes")
     assert snapshot.query(sql).arrow().num_rows
+
+
+def test_repeated_plain_range_gets_only_its_files_if_the_table_has_many(snapshot, monkeypatch) -> None:
+    monkeypatch.setattr(time_filters, "FILES_MAX", 1)
+    monkeypatch.setattr(time_filters, "_filtered_tables", set())
+
+    def count_files() -> int:
+        relations = prepare_query(snapshot, f"FROM readings WHERE {YESTERDAY('ts')}", None, QueryLimits())[0]
+        return sum(len(relation.files or ()) for relation in relations)
+
+    assert [count_files(), count_files()] == [2, 1]
 
 
 def test_small_lake_is_not_planned(snapshot: InternalSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
