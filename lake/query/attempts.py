@@ -133,6 +133,8 @@ def _generate_result(
 ) -> Generator[pa.Schema | pa.RecordBatch | None, None, None]:
     """Yield the schema, the batches, and then None for ever. A short result gives up its turn before the schema."""
     checksums: list[int] = []
+    ahead: deque[pa.Schema | pa.RecordBatch] = deque()
+
     with closing(_Attempts(planned)) as attempts:
         while True:
             try:
