@@ -17,6 +17,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import psutil
+
 import lake
 
 EDGEWATER = (sys.executable, "-P", "-m", "edge_agent.cli")
@@ -54,6 +56,16 @@ def running(*words: str | Path, ready: str, **variables: str) -> Iterator[subpro
         finally:
             process.send_signal(signal.SIGINT)
             process.wait(TIMEOUT_S)
+
+
+def kill_stack(up: subprocess.Popen[bytes]) -> None:
+    """Kill `up` and its services. All are paused first, since a worker that sees `up` exit commits its held rows."""
+    processes = [psutil.Process(up.pid), *psutil.Process(up.pid).children(recursive=True)]
+    for action in (psutil.Process.suspend, psutil.Process.kill):
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                action(process)
+    up.wait()
 
 
 @contextlib.contextmanager

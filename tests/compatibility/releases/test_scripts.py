@@ -19,6 +19,7 @@ PAGES = {
     "ce631682": ["deploy", "device-life", "devices", "jobs", "scale", "security", "tutorial"],
     "7dff7b80": ["deploy", "scale", "security", "sensors", "tutorial"],
     "a9dbad88": ["deploy", "scale", "security", "sensors", "tutorial"],
+    "f47f83a9": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
 }
 
 

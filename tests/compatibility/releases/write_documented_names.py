@@ -79,7 +79,7 @@ def commands_in(text: str) -> Iterator[str]:
         line = re.sub(r" {2,}.*$", "", match[1].replace("\\\n", " ").strip()).rstrip(".,;:")
         if _SYNOPSIS.search(line):
             continue
-        lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
+        lexer = shlex.shlex(line.replace(" 2>&1", ""), posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         try:
             words = list(lexer)

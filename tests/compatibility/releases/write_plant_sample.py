@@ -15,10 +15,8 @@ Later releases apply deletes to results, and their sample `derived` covers resul
 
 from __future__ import annotations
 
-import contextlib
 import json
 import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -26,7 +24,7 @@ from pathlib import Path
 import psutil
 from deltalake import DeltaTable
 
-from tests.compatibility.releases.release_commands import edgewater, running, until, wait_for_rows
+from tests.compatibility.releases.release_commands import edgewater, kill_stack, running, until, wait_for_rows
 
 FILES = {
     "hot.py": """\
@@ -175,16 +173,6 @@ def run_second_day() -> None:
         shutil.rmtree(folder, ignore_errors=True)
     Path("data/run").mkdir()
     Path("data/ports.json").unlink()
-
-
-def kill_stack(up: subprocess.Popen[bytes]) -> None:
-    """Kill `up` and its services. All are paused first, since a worker that sees `up` exit commits its held rows."""
-    processes = [psutil.Process(up.pid), *psutil.Process(up.pid).children(recursive=True)]
-    for action in (psutil.Process.suspend, psutil.Process.kill):
-        for process in processes:
-            with contextlib.suppress(psutil.NoSuchProcess):
-                action(process)
-    up.wait()
 
 
 if __name__ == "__main__":
