@@ -81,6 +81,7 @@ class ChangeTracking:
     journal: Journal = field(default_factory=Journal)
     positions: Mapping[tuple[str, int], PositionState] = field(default_factory=dict)
     merges: bool = False
+    deletions: Journal = field(default_factory=Journal)
 
 
 class SnapshotFiles:
@@ -228,6 +229,11 @@ class SnapshotFiles:
     def journal(self) -> Journal:
         """The changes to each table. It may include transactions that the snapshot does not have yet."""
         return self._tracking.journal
+
+    @property
+    def deletions(self) -> Journal:
+        """The changes in `journal` that have deleted rows."""
+        return self._tracking.deletions
 
     @property
     def positions(self) -> Mapping[tuple[str, int], PositionState]:

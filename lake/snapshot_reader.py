@@ -55,7 +55,10 @@ class SnapshotReader:
         def read_state(log_state: LogState) -> InternalSnapshot:
             transaction, tables = self._resolve(log_state, target, now_us)
             visible = self._uncommitted.get_store().select_visible(uncommitted, log_state) if uncommitted else []
-            tracking = ChangeTracking(log_state.journal.copy(), dict(log_state.chains), merged and held and at is None)
+            merges = merged and held and at is None
+            tracking = ChangeTracking(
+                log_state.journal.copy(), dict(log_state.chains), merges, log_state.deletions.copy()
+            )
             return InternalSnapshot(
                 self._storage, transaction, tables, self._newest_files, visible, tracking, planner=SnapshotPlanner()
             )

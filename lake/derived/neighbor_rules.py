@@ -9,7 +9,7 @@ from lake.derived.lineage import Column, Lineage, Scope, Trace
 from lake.derived.plan import Neighbors, Reach, Shift
 from lake.derived.time_expressions import get_arguments, read_count, read_interval, shift_of_bucket
 from lake.query.macros.series_macros import SERIES_COLUMNS
-from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template
+from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
 
 __all__ = ["Partitioning", "apply_partitionings", "plan_series", "plan_session", "plan_window", "select_neighbors"]
 
@@ -89,8 +89,19 @@ def plan_window(select: Node, scope: Scope, window: Node) -> Partitioning:
     keys = scope.resolve(window["partitions"])
     device, device_scans = _find_device_key(scope, traces)
     where = scope.resolve(select["where_clause"])
-    rows = select_neighbors(select["from_table"], where, keys, scope.resolve(first["expression"]), device)
-    return replace(partitioning, order=order, frame=Neighbors(rows, rows, len(keys), device_scans, *counts))
+    time = scope.resolve(first["expression"])
+    rows = select_neighbors(select["from_table"], where, keys, time, device)
+    source = _find_filtered_source(select["from_table"], [where, keys, time])
+    frame = Neighbors(rows, rows, len(keys), device_scans, *counts, filtered_source=source)
+    return replace(partitioning, order=order, frame=frame)
+
+
+def _find_filtered_source(from_table: Node, expressions: object) -> str:
+    """Return the source that `from_table` names, if the `expressions` look at one of its rows at a time."""
+    has_subquery = any(node.get("class") == "SUBQUERY" for node in walk_syntax_tree(expressions))
+    if from_table["type"] != "BASE_TABLE" or from_table["sample"] or has_subquery:
+        return ""
+    return str(from_table.get("source", ""))
 
 
 def _can_search(select: Node, scope: Scope, keys: Sequence[Trace | None], order: Node) -> bool:

@@ -4,8 +4,8 @@ The search runs on the rows that pass the query's own filter. Neighbors are coun
 does not depend on the order of rows with equal times.
 
 Limits: the search for the neighbors of given rows starts with ten minutes and widens until it has found them. The
-search for the rows that a change affects reads the key and time columns of all later rows of the changed devices (for
-`lead`, of all earlier rows), because the partitions of deleted rows are not known.
+search for the rows that a change affects reads the key and time columns of all later rows of the changed devices,
+because the partitions of deleted rows are not known. For `lead` it reads all earlier rows, unless rows were only added.
 """
 
 from __future__ import annotations
@@ -41,11 +41,16 @@ class NeighborSearch:
         start = self._find_neighbors(span, _BACKWARD, self._step.before)
         return Span(start, self._find_neighbors(span, _FORWARD, self._step.after), span.devices).clamp()
 
-    def find_affected(self, span: Span) -> Span:
-        """Return the results that depend on the input in `span`."""
+    def find_affected(self, span: Span, *, has_only_additions: bool = False) -> Span:
+        """Return the results that depend on the input in `span`.
+
+        With `has_only_additions`, no row has left the span, so each partition that has changed has a row in it.
+        """
         if self._step.gap is not None:
             return self._cover_sessions(span, self._step.gap)
-        start = self._find_dependents(span, _BACKWARD, self._step.after)
+
+        find_start = self._find_neighbors if has_only_additions else self._find_dependents
+        start = find_start(span, _BACKWARD, self._step.after)
         return Span(start, self._find_dependents(span, _FORWARD, self._step.before), span.devices).clamp()
 
     def select_last_rows(self, before: int) -> str:

@@ -47,6 +47,8 @@ class Neighbors:
         probe: For an ASOF join, a SELECT like `rows` of the rows that look for a neighbor. Otherwise it equals `rows`.
         siblings: How many of the later steps of the reach are other windows of the same SELECT. They read the same
             rows as this one. Any further step means that those rows are computed from other times.
+        filtered_source: The source of which `rows` is a plain selection, so that a new row never takes another out of
+            it. It is empty for any other SELECT.
     """
 
     rows: str
@@ -57,6 +59,7 @@ class Neighbors:
     after: int = 0
     gap: int | None = None
     siblings: int = 0
+    filtered_source: str = ""
 
 
 Reach = tuple[Shift | Neighbors, ...]

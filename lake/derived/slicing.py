@@ -30,6 +30,7 @@ from lake.transaction_log.regions import (
     Region,
     Span,
     clip_region,
+    intersect_regions,
     merge_spans,
 )
 from lake.uncommitted_rows import find_appended_rows
@@ -214,13 +215,25 @@ class Slicer:
             return Span(BEFORE_ALL, AFTER_ALL, span.devices)
         if any(step.before or step.gap is not None for step in scan.neighbors) and self._is_among_latest(span):
             span = Span(span.start, AFTER_ALL, span.devices)
+        change = span
         for step in reversed(scan.reach):
-            span = (
-                span.widen(-step.high, -step.low)
-                if isinstance(step, Shift)
-                else self._search(scan, step).find_affected(span)
-            )
+            if isinstance(step, Shift):
+                span = span.widen(-step.high, -step.low)
+            else:
+                has_only_additions = self._has_only_additions(scan.source, step, change)
+                span = self._search(scan, step).find_affected(span, has_only_additions=has_only_additions)
         return span
+
+    def _has_only_additions(self, source: Source, step: Neighbors, change: Span) -> bool:
+        """Return True if the change to `source` cannot have taken a row out of the step's rows."""
+        # New rows change the old ones of the minutes and of `wide`, and a merged table replaces some.
+        is_plain_stream = source.is_stream and source.time == "ts" and source.tables == (source.name,)
+        if not step.after or step.filtered_source != source.name or not is_plain_stream:
+            return False
+
+        # Changes before the journals begin have no bounds, and so there is nothing to search for.
+        deletions = self.snapshot.deletions
+        return not intersect_regions(deletions.find_changes(source.name, deletions.since), (change,))
 
     def _is_among_latest(self, span: Span) -> bool:
         """Return True if so few rows follow `span` that recomputing them all costs less than a search."""
