@@ -146,6 +146,7 @@ def measure_logs(project: Project, readings: int) -> Measurements:
     _, cost = run_command(project, "lake", "maintain", "--once")
     yield "old logs: maintenance", cost
 
+    (project.data / "run").mkdir()  # A backup is refused without this trace of `edgewater up`.
     _, cost = run_command(project, "backup", "backups")
     (backup,) = project.folder.glob("backups/*/lake")
     check("the backup", count_readings(backup), readings + _REPETITIONS)
