@@ -14,11 +14,18 @@ from edgewater.system.zone_rules import load_zone
 from lake.derived.hours_definition import find_minutes_cutoff, hours_outlive_minutes, is_hours_name_taken
 from lake.tables.minute_view import MINUTES
 from lake.tables.schema import HOURS, STORED_HOURS
+from lake.timestamps import parse_timestamp
 
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["explain_expired_time", "find_complete_from_s", "find_hours_complete_from_s", "format_local_time"]
+__all__ = [
+    "explain_expired_scan",
+    "explain_expired_time",
+    "find_complete_from_s",
+    "find_hours_complete_from_s",
+    "format_local_time",
+]
 
 _AGGREGATES = {READINGS: (MINUTES, HOURS), MINUTES: (HOURS,)}
 
@@ -34,6 +41,13 @@ def explain_expired_time(snapshot: InternalSnapshot, table: str, asked_s: float)
         if find_complete_from_s(snapshot, aggregate) <= asked_s:
             return f"{sentence}; {aggregate} still covers that time."
     return f"{sentence}."
+
+
+def explain_expired_scan(snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str:
+    """Return the note of a scan whose first bound is `earliest`. A scan without bounds has none."""
+    if earliest is None:
+        return ""
+    return explain_expired_time(snapshot, table, parse_timestamp(earliest).timestamp())
 
 
 def find_complete_from_s(snapshot: InternalSnapshot, table: str) -> int:

@@ -263,22 +263,15 @@ class Table:
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
+        from lake.expired_rows import explain_expired_scan
         from lake.query.engine import QueryLimits, run_query
         from lake.query.result import Result
 
         limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
         is_merged = bool(self._snapshot.find_merged_tables(self.name))
         result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
-        return Result(result.arrow(), self.explain_expired(start or end, limits.timezone))
-
-    def explain_expired(self, earliest: datetime | str | None, timezone: str) -> str:
-        """Return the note of a scan that names no earlier time than `earliest`."""
-        if earliest is None:
-            return ""
-        from lake.expired_rows import explain_expired_time
-
-        asked_s = parse_timestamp(earliest).timestamp()
-        return explain_expired_time(self._snapshot.with_timezone(timezone), self.name, asked_s)
+        note = explain_expired_scan(self._snapshot.with_timezone(timezone), self.name, start or end)
+        return Result(result.arrow(), note)
 
     def prepare_scan(
         self,

@@ -17,6 +17,7 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from lake.api import Lake
+from lake.expired_rows import explain_expired_scan
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import BatchStream, ResultStream, stream_query
@@ -63,7 +64,7 @@ def run_command(
     if isinstance(command, messages.DescribeTable):
         return _provide(table.schema.empty_table())
     prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
-    note = table.explain_expired(command.start or command.end, limits.timezone)
+    note = explain_expired_scan(snapshot.with_timezone(limits.timezone), table.name, command.start or command.end)
     return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)
 
 
