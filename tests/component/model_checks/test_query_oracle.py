@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from lake.maintenance import summary_writer
-from lake.query.views import latest_view, wide_range
+from lake.query.views import latest_view, time_filters, wide_range
 from tests.support.oracle import checks
 from tests.support.oracle.answers import Answer, to_answer
 from tests.support.oracle.mirrored_lake import MirroredLake
@@ -31,6 +31,8 @@ def _treat_lakes_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
     }.items():
         monkeypatch.setattr(wide_range, name, value)
     monkeypatch.setattr(wide_range, "_LISTED_TIMES_MAX", 3)
+    monkeypatch.setattr(time_filters, "ROWS_MIN", 0)
+    monkeypatch.setattr(time_filters, "FILES_MAX", 0)
     monkeypatch.setattr(summary_writer, "ROWS_MIN", 10)
     monkeypatch.setattr(summary_writer, "SHRINKAGE_MIN", 1)
 
