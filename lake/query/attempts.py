@@ -18,7 +18,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import replace
 from itertools import chain, islice, repeat
-from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
@@ -26,10 +25,8 @@ from edgewater.errors import RejectError
 from edgewater.system.processes.machine_memory import read_free_memory
 from lake.query.errors import QueryTimeoutError, QueryTooLargeError
 from lake.query.limits import QueryLimits, QuerySize
+from lake.query.result import BatchStream
 from lake.query.turns import large_queries
-
-if TYPE_CHECKING:
-    from lake.query.engine import BatchStream
 
 __all__ = ["count_lost_s", "run_attempts", "stream_attempts"]
 

@@ -22,7 +22,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 import duckdb
 import pyarrow as pa
@@ -47,7 +46,7 @@ from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits, QuerySize
 from lake.query.macros.local_buckets import CREATE_LOCAL_BUCKETS
 from lake.query.memory_budget import plan_attempts
 from lake.query.relations import Relation, build_view_definitions, list_view_names
-from lake.query.result import Result
+from lake.query.result import BatchStream, Result
 from lake.query.spill import spill_folder
 from lake.query.statement import BATCH_ROWS, FileStatement, InternalStatement, QueryParameters, Statement
 from lake.query.syntax.table_access import reads_only_views
@@ -56,7 +55,6 @@ from lake.tables.sql_quoting import quote_identifier
 __all__ = [
     "BATCH_ROWS",
     "MEMORY_BYTES_MIN",
-    "BatchStream",
     "QueryLimits",
     "QueryParameters",
     "Relation",
@@ -105,14 +103,6 @@ class _ViewsKey:
     views: tuple[str, ...]
     tables: tuple[str, ...]
     settings: object
-
-
-class BatchStream(Protocol):
-    """Record batches with their schema, from a local query or a remote one."""
-
-    schema: pa.Schema
-
-    def __iter__(self) -> Iterator[pa.RecordBatch]: ...
 
 
 class ResultStream:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import html
 import io
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from importlib import import_module
-from typing import Any, TextIO
+from typing import Any, Protocol, TextIO
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,10 +20,18 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
 from lake.output.output_formats import check_decimal_digits, format_cells, is_number, write_csv, write_json
 
-__all__ = ["Result"]
+__all__ = ["BatchStream", "Result"]
 
 _ROWS_PRINTED = 40
 _DAY_US = 86_400_000_000
+
+
+class BatchStream(Protocol):
+    """Record batches with their schema, from a local query or a remote one."""
+
+    schema: pa.Schema
+
+    def __iter__(self) -> Iterator[pa.RecordBatch]: ...
 
 
 class Result:

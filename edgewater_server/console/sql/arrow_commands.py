@@ -20,10 +20,11 @@ from lake.api import Lake
 from lake.expired_rows import explain_expired_scan
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.confined.client import check_tree_size
-from lake.query.engine import BatchStream, ResultStream, stream_query
+from lake.query.engine import ResultStream, stream_query
 from lake.query.expiry_notes import add_note, explain_expired
 from lake.query.limits import QueryLimits
 from lake.query.name_resolution import prepare_query
+from lake.query.result import BatchStream
 from lake.remote import messages
 from lake.remote.parameters import decode_parameters
 from lake.snapshot import unwrap_snapshot
