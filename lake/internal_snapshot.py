@@ -53,6 +53,8 @@ class QueryPlanner(Protocol):
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
     ) -> PreparedQuery: ...
 
+    def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str: ...
+
     def create_merger(self, snapshot: InternalSnapshot) -> MergedViews: ...
 
 
@@ -263,14 +265,14 @@ class Table:
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
-        from lake.expired_rows import explain_expired_scan
         from lake.query.engine import QueryLimits, run_query
         from lake.query.result import Result
 
         limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
         is_merged = bool(self._snapshot.find_merged_tables(self.name))
         result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
-        note = explain_expired_scan(self._snapshot.with_timezone(timezone), self.name, start or end)
+        snapshot = self._snapshot.with_timezone(timezone)
+        note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
         return Result(result.arrow(), note)
 
     def prepare_scan(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -25,6 +26,11 @@ class SnapshotPlanner:
         from lake.query.name_resolution import prepare_query
 
         return prepare_query(snapshot, sql, parameters, limits)
+
+    def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str:
+        from lake.expired_rows import explain_expired_scan
+
+        return explain_expired_scan(snapshot, table, earliest)
 
     def create_merger(self, snapshot: InternalSnapshot) -> MergedViews:
         from lake.derived.merging import Merger
