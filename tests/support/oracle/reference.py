@@ -65,7 +65,7 @@ _LATEST = _LATEST_OF.format(
 _DEVICES = """
     SELECT DISTINCT device, device AS name, NULL::VARCHAR AS site, NULL::VARCHAR AS owner, NULL::VARCHAR AS position,
         NULL::VARCHAR AS expected
-    FROM readings WHERE device IS NOT NULL
+    FROM (SELECT device FROM readings UNION SELECT device FROM readings_1m) WHERE device IS NOT NULL
 """
 
 
