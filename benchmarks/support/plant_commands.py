@@ -101,7 +101,7 @@ def measure_queries(site: PlantSite) -> Measurements:
     }
 
     for name, (result, rows, expected) in queries.items():
-        sql = f"SELECT {result} FROM {rows}"  # noqa: S608 - constants
+        sql = f"SELECT {result}::DOUBLE FROM {rows}"  # noqa: S608 - constants
         (line,), cost = repeat_command(site.project, "query", "--format", "json", sql)
         (value,) = json.loads(line).values()
         check(sql, value, expected, _KWH_TOLERANCE)
