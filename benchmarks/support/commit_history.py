@@ -1,7 +1,7 @@
 """Give a lake the transaction log and the Delta logs of many days, and measure what they cost.
 
-A site that is never quiet makes about 5,200 commits a day: 288 of the worker, 288 of each of two steps, and 1,440 of
-each of three stored tables. That is 1.9 million a year, which would take hours to repeat. So this is simulated, with
+The plant's settings allow about 6,600 commits a day: 288 of the worker, 288 of each of two steps, and 1,440 of
+each of four stored tables. That is 2.4 million a year, which would take hours to repeat. So this is simulated, with
 real commits and a manual clock:
 
 - The worker commits one room's readings every `stride_s`, which ages the Delta logs. Maintenance follows every 60th.
