@@ -65,6 +65,7 @@ from edgewater_server.console.monitoring.monitoring_api import build_monitoring_
 from edgewater_server.console.monitoring.overview import list_jobs
 from edgewater_server.console.monitoring.status_poller import POLL_INTERVAL_S, StatusPoller
 from edgewater_server.console.sql.arrow_api import ArrowApi
+from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import get_lake_location, observe_services, observe_stack
 
@@ -88,7 +89,6 @@ __all__ = ["ConsoleApp"]
 
 BODY_BYTES_MAX = 1_000_000
 ALARMS_SHOWN_S = 30 * 86_400
-_NOTE_HEADER = "edgewater-note"
 _CHUNK_CHARACTERS = 1 << 16
 
 
@@ -343,15 +343,15 @@ class ConsoleApp:
         from edgewater_server.console.sql.query_api import query_to_csv
 
         sql = await _read_sql(request)
-        output = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql))
-        return StreamingResponse(_read_chunks(output), media_type="text/csv; charset=utf-8")
+        output, note = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql))
+        return _send_download(Download(output, "result", "csv", CSV_MEDIA_TYPE, note))
 
     async def _post_excel_query(self, request: Request) -> Response:
         from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 
         sql = await _read_sql(request)
-        output = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
-        return StreamingResponse(_read_chunks(output), media_type=MEDIA_TYPE)
+        output, note = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
+        return _send_download(Download(output, "result", "xlsx", MEDIA_TYPE, note))
 
     @cached_property
     def _downloads(self) -> ReadingDownloads:
@@ -365,11 +365,7 @@ class ConsoleApp:
             downloads = self._downloads
 
         user, visible = request.scope["user"], request.scope["visible"]
-        download = downloads.write(snapshot, request.query_params, user, visible, time.time())
-        headers = {"content-disposition": f'attachment; filename="{download.name}"'}
-        if download.note:
-            headers[_NOTE_HEADER] = download.note
-        return StreamingResponse(_read_chunks(download.file), headers=headers, media_type=download.media_type)
+        return _send_download(downloads.write(snapshot, request.query_params, user, visible, time.time()))
 
     async def _serve_dashboard_request(self, handler: DashboardHandler, request: Request) -> Response:
         user, visible = request.scope["user"], request.scope["visible"]
@@ -402,6 +398,11 @@ class ConsoleApp:
 def _encode_response(document: object) -> Response:
     """Return a JSON response for a document with structs or datetimes, which `JSONResponse` cannot encode."""
     return Response(msgspec.json.encode(document), media_type="application/json")
+
+
+def _send_download(download: Download) -> Response:
+    headers = download.build_headers()
+    return StreamingResponse(_read_chunks(download.file), headers=headers, media_type=download.media_type)
 
 
 def _read_chunks(file: IO[AnyStr]) -> Iterator[AnyStr]:

@@ -11,7 +11,6 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
-from typing import IO, Any, NamedTuple
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS
@@ -21,6 +20,7 @@ from edgewater_server.console.dashboards.document import Dashboard
 from edgewater_server.console.dashboards.files import make_file_stem
 from edgewater_server.console.dashboards.fleet import FleetReader
 from edgewater_server.console.dashboards.view import parse_view
+from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download
 from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 from edgewater_server.console.sql.query_api import SQL_CHARACTERS_MAX, TIMEOUT_S, query_to_csv
 from lake.devices.selector import Selector
@@ -32,20 +32,11 @@ from .download_queries import DownloadRange, build_readings_query, build_stream_
 from .stored_devices import list_devices_with_readings
 from .stream_columns import list_streams
 
-__all__ = ["Download", "ReadingDownloads"]
+__all__ = ["ReadingDownloads"]
 
 _ADVICE = "choose a shorter period or fewer devices"
 _DEFAULTS = Dashboard(version=1, name="download")
-_MEDIA_TYPES = {"csv": "text/csv; charset=utf-8", "xlsx": MEDIA_TYPE}
-
-
-class Download(NamedTuple):
-    """A temporary file, which is deleted when it is closed. `note` says what it lacks, in ASCII, or is empty."""
-
-    file: IO[Any]
-    name: str
-    media_type: str
-    note: str
+_MEDIA_TYPES = {"csv": CSV_MEDIA_TYPE, "xlsx": MEDIA_TYPE}
 
 
 class ReadingDownloads:
@@ -85,14 +76,12 @@ class ReadingDownloads:
             if len(sql) > SQL_CHARACTERS_MAX:
                 raise RejectError(f"{len(devices):,} devices are too many for one download; choose a site")
             try:
-                file = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE)
+                file, _ = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE)
             except QueryTimeoutError:
                 raise RejectError(f"the download took more than {TIMEOUT_S:g} s; {_ADVICE}") from None
 
         first_day = datetime.fromtimestamp(span[0], load_zone(snapshot.timezone)).date()
-        # The name stays with a file that is passed on.
-        name = f"{make_file_stem(stream)}-{first_day}{'-partly-expired' if notes else ''}.{suffix}"
-        return Download(file, name, _MEDIA_TYPES[suffix], " ".join(notes))
+        return Download(file, f"{make_file_stem(stream)}-{first_day}", suffix, _MEDIA_TYPES[suffix], " ".join(notes))
 
     @contextmanager
     def _take_turn(self, user: str) -> Iterator[None]:

@@ -40,8 +40,8 @@ _large_places = threading.BoundedSemaphore(LARGE_PENDING_MAX)
 _large_turn = threading.Lock()
 
 
-def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) -> IO[bytes]:
-    """Return a temporary Excel workbook with all rows, which is deleted when it is closed.
+def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) -> tuple[IO[bytes], str]:
+    """Return a temporary Excel workbook with all rows, which is deleted when it is closed, and the result's note.
 
     Raise RejectError if the result is too large, and BusyError if it is large and too many others are waiting.
     """
@@ -64,7 +64,7 @@ def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) 
         write_excel(result.schema, read_batches(), output)
         output.seek(0)
         on_error.pop_all()
-        return output
+        return output, result.note
 
 
 @contextmanager

@@ -124,8 +124,8 @@ def preview_result(
     }
 
 
-def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE) -> IO[str]:
-    """Return a temporary CSV file with all rows, which is deleted when it is closed.
+def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE) -> tuple[IO[str], str]:
+    """Return a temporary CSV file with all rows, which is deleted when it is closed, and the result's note.
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
     """
@@ -138,7 +138,7 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE
     except BaseException:
         output.close()
         raise
-    return output
+    return output, result.note
 
 
 def _enforce_csv_limits(result: ResultStream, output: IO[str], advice: str) -> Iterator[pa.RecordBatch]:

@@ -58,11 +58,11 @@ def snapshot(tmp_path_factory):
 def export(snapshot, sql, kind, path):
     snapshot = unwrap_snapshot(snapshot)
     if kind == "console":
-        with query_to_csv(snapshot, sql) as download:
+        with query_to_csv(snapshot, sql)[0] as download:
             path.write_bytes(download.read().encode())
         return
     if kind == "excel":
-        with query_to_excel(snapshot, sql) as download:
+        with query_to_excel(snapshot, sql)[0] as download:
             path.write_bytes(download.read())
         return
     with stream_query(snapshot, sql) as result:

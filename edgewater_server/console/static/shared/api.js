@@ -150,14 +150,12 @@ export function submit(action, body) {
 }
 
 /**
- * Save the answer to a POST as a file.
- * @param {string} fileName
+ * Save the answer to a POST under the name that the server gives it, and return that name.
  * @param {string} path
  * @param {object} body
  */
-export async function download(fileName, path, body) {
-  const receive = async () => (await send(path, {}, describePost(body))).blob().catch(throwCutOff);
-  saveFile(fileName, await whileLoading(receive()));
+export async function download(path, body) {
+  return saveAttachment(await whileLoading(send(path, {}, describePost(body))), path);
 }
 
 /**
@@ -168,9 +166,19 @@ export async function download(fileName, path, body) {
  */
 export async function downloadAttachment(path, params) {
   const response = await whileLoading(send(path, params, {}));
-  const [, fileName = path] = /filename="?([^";]+)/.exec(response.headers.get("content-disposition") ?? "") ?? [];
-  saveFile(fileName, await whileLoading(response.blob().catch(throwCutOff)));
+  await saveAttachment(response, path);
   return response.headers.get("edgewater-note") ?? "";
+}
+
+/**
+ * @param {Response} response
+ * @param {string} defaultName
+ */
+async function saveAttachment(response, defaultName) {
+  const disposition = response.headers.get("content-disposition") ?? "";
+  const [, fileName = defaultName] = /filename="?([^";]+)/.exec(disposition) ?? [];
+  saveFile(fileName, await whileLoading(response.blob().catch(throwCutOff)));
+  return fileName;
 }
 
 /**

@@ -87,9 +87,8 @@ function ResultChart({ result }) {
 function DownloadButton({ sql, extension, onFinished, children }) {
   const [isBusy, setBusy] = useState(false);
   const save = async () => {
-    const file = `result.${extension}`;
     setBusy(true);
-    const { error } = await settle(download(file, extension, { sql }));
+    const { data: file, error } = await settle(download(extension, { sql }));
     setBusy(false);
     onFinished(error);
     if (!error) {

@@ -221,7 +221,7 @@ def test_user_has_one_download_at_a_time(page, monkeypatch):
     def write_slowly(*_):
         started.set()
         assert release.wait(DEADLINE_S)
-        return io.BytesIO()
+        return io.BytesIO(), ""
 
     monkeypatch.setattr(readings_download, "query_to_excel", write_slowly)
     with ThreadPoolExecutor() as pool:

@@ -182,3 +182,17 @@ def test_dashboard_of_a_day_whose_minutes_have_expired_has_its_hours(page):
     answer = get(page, "dashboard-data", 7, 6, id=dashboard).json()
     assert [len(line["at"]) for line in answer["panels"][0]["lines"]] == [24]
     assert "only whole hours are left" in answer["note"]
+
+
+@pytest.mark.parametrize("suffix", ["csv", "xlsx"])
+def test_download_of_a_query_has_the_note_that_the_page_shows(page, suffix):
+    old, recent = ({"sql": f"SELECT count(*) FROM readings WHERE ts > now() - INTERVAL {days} DAY"} for days in (4, 1))
+    sign_in(page, "anna")
+    note = page.post("/api/ask", json=old).json()["note"]
+    thinned, whole = (page.post(f"/api/{suffix}", json=query).raise_for_status().headers for query in (old, recent))
+    sign_in(page, "oak")
+
+    assert thinned["edgewater-note"] == note
+    assert thinned["content-disposition"] == f'attachment; filename="result-partly-expired.{suffix}"'
+    assert "edgewater-note" not in whole
+    assert whole["content-disposition"] == f'attachment; filename="result.{suffix}"'

@@ -1,0 +1,27 @@
+"""A file that the console sends as a download, with the headers that say whether retention has thinned it."""
+
+from __future__ import annotations
+
+from typing import IO, Any, NamedTuple
+
+__all__ = ["CSV_MEDIA_TYPE", "Download"]
+
+CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
+
+
+class Download(NamedTuple):
+    """A temporary file, which is deleted when it is closed. `note` says what it lacks, in ASCII, or is empty."""
+
+    file: IO[Any]
+    stem: str
+    suffix: str
+    media_type: str
+    note: str
+
+    def build_headers(self) -> dict[str, str]:
+        # The name stays with a file that is passed on.
+        name = f"{self.stem}{'-partly-expired' if self.note else ''}.{self.suffix}"
+        headers = {"content-disposition": f'attachment; filename="{name}"'}
+        if self.note:
+            headers["edgewater-note"] = self.note
+        return headers
