@@ -5,7 +5,6 @@ The arithmetic is decimal, so that 3 with a scale of 0.1 is stored as 0.3 and no
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Collection, Sequence
 from collections.abc import Mapping as Map
@@ -13,10 +12,13 @@ from decimal import Context, Decimal
 from fnmatch import fnmatchcase
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.limits import MIB
+
+from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["ReadingScales"]
 
-_CACHED_NAMES_MAX = 4096
+CACHED_BYTES_MAX = 32 * MIB
 _ARITHMETIC = Context(prec=40)
 """The product of two floats has at most 34 digits."""
 
@@ -32,7 +34,8 @@ class ReadingScales:
         self._new_names = frozenset(new_names)
         self._scales = scales
         self._offsets = offsets
-        self._get_terms = functools.lru_cache(_CACHED_NAMES_MAX)(self._find_terms)
+        self._terms: dict[tuple[str, tuple[str, ...]], tuple[Decimal, Decimal] | None] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._terms])
 
     def apply(self, name: str, number: float, spellings: tuple[str, ...] = ()) -> float:
         """Return `number * scale + offset`. Raise RejectError if float64 cannot hold that.
@@ -54,6 +57,18 @@ class ReadingScales:
         scales = {name: number for name, number in self._scales.items() if name != key}
         offsets = {name: number for name, number in self._offsets.items() if name != key}
         return ReadingScales(scales, offsets, self._new_names)
+
+    def _get_terms(self, name: str, spellings: tuple[str, ...]) -> tuple[Decimal, Decimal] | None:
+        key = name, spellings
+        try:
+            return self._terms[key]
+        except KeyError:
+            terms = self._find_terms(name, spellings)
+
+        if self._budget.admit():
+            self._terms[key] = terms
+            self._budget.charge(ENTRY_BYTES + measure_bytes(key) + measure_bytes(terms))
+        return terms
 
     def _find_terms(self, name: str, spellings: tuple[str, ...]) -> tuple[Decimal, Decimal] | None:
         fields = [spelling for spelling in spellings if spelling not in self._new_names]

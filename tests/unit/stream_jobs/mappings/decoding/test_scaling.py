@@ -6,6 +6,7 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
+from stream_jobs.mappings.decoding import scaling
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder, read_values
 
 PLAIN = 'topic = "#"\ndevice = "d"\n'
@@ -26,6 +27,22 @@ def test_star_matches_any_text_and_an_exact_name_wins():
     decoder = make_decoder(PLAIN + 'format = "influx"\nscale = { "m.*.u[0]" = 10, "m.L2.u[0]" = 100 }')
     values = read_values(decoder, "t", b"m,phase=L1 u[0]=2,u0=2\nm,phase=L2 u[0]=2")
     assert values == {"m.L1.u[0]": 20, "m.L1.u0": 2, "m.L2.u[0]": 200}
+
+
+def test_scales_of_many_names_are_looked_up_once_each(monkeypatch):
+    scales = scaling.ReadingScales({"t*": 0.1}, {})
+    names = [f"t{number}" for number in range(5000)]
+    assert {scales.apply(name, 3) for name in names} == {0.3}
+
+    monkeypatch.delattr(scaling, "_find_number")
+    assert {scales.apply(name, 5) for name in names} == {0.5}
+
+
+def test_full_cache_stays_bounded_and_other_names_are_still_scaled(monkeypatch):
+    monkeypatch.setattr(scaling, "CACHED_BYTES_MAX", 10_000)
+    scales = scaling.ReadingScales({"t*": 0.1}, {})
+    assert {scales.apply(f"t{number}", 3) for number in range(1000)} == {0.3}
+    assert len(scales._terms) < 30
 
 
 def test_result_beyond_float64_is_left_out():
