@@ -20,20 +20,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import lru_cache
+from sys import getsizeof
 from typing import Literal, NamedTuple
 
 from edgewater.errors import SettingsError, quote_value
+from edgewater.limits import MIB
 from edgewater.protocol.call_messages import CALL_TOPIC_PREFIX, DISCOVERY_TOPIC_PREFIX, REPLY_TOPIC_PREFIX
 from edgewater.protocol.topic_filters import filter_matches, filters_overlap
 from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX, ack_topic, shard_filters
+from stream_jobs.mappings.decoding.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["AccessControlList", "AclRule", "Action", "build_rules", "parse_grants"]
 
 Action = Literal["publish to", "read", "subscribe to"]
 ANY_USER = "%u"
 GRANTS_MAX = 1000
-CACHED_DECISIONS_MAX = 20_000
+CACHED_BYTES_MAX = 48 * MIB
 CACHED_TOPIC_CHARACTERS_MAX = 200
 _SERVICES = ("bridge", "controller", "gateway", "import", "operator", "worker")
 _ACTIONS_BY_ACCESS: dict[str, tuple[Action, ...]] = {
@@ -137,7 +139,7 @@ def parse_grants(text: str) -> list[AclRule]:
 
 
 class AccessControlList:
-    """Evaluates a list of ACL rules, with a cache of recent decisions."""
+    """Evaluates a list of ACL rules, with a cache of decisions."""
 
     def __init__(self, rules: Iterable[AclRule]) -> None:
         """The order of `rules` does not affect any decision."""
@@ -145,7 +147,8 @@ class AccessControlList:
         self._by_user: dict[str, list[AclRule]] = {}
         for rule in self._rules:
             self._by_user.setdefault(rule.user, []).append(rule)
-        self._cached_denies = lru_cache(CACHED_DECISIONS_MAX)(self._evaluate)
+        self._decisions: dict[tuple[str, Action], dict[str, bool]] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._decisions])
 
     def with_rules(self, more: Iterable[AclRule]) -> AccessControlList:
         """Return a new list with these rules and `more`."""
@@ -157,10 +160,20 @@ class AccessControlList:
         A subscription is allowed if the user may read some topic that matches it, so each delivered message must be
         checked again. `$share/GROUP/FILTER` is checked as FILTER.
         """
+        key = user, action
+        try:
+            return self._decisions[key][topic]
+        except KeyError:
+            is_denied = self._evaluate(user, action, topic)
+
         # Long topics are not cached. They can have 64 KiB, and a denied client could send them to exhaust memory.
-        return (self._cached_denies if len(topic) <= CACHED_TOPIC_CHARACTERS_MAX else self._evaluate)(
-            user, action, topic
-        )
+        if len(topic) <= CACHED_TOPIC_CHARACTERS_MAX and self._budget.admit():
+            by_topic = self._decisions.setdefault(key, {})
+            by_topic[topic] = is_denied
+            if len(by_topic) == 1:
+                self._budget.charge(ENTRY_BYTES + measure_bytes(key) + getsizeof(by_topic))
+            self._budget.charge(ENTRY_BYTES + getsizeof(topic))
+        return is_denied
 
     def _evaluate(self, user: str, action: Action, topic: str) -> bool:
         user_rules = self._by_user.get(user, []) if user != ANY_USER else []

@@ -1,15 +1,18 @@
 """Keep the subscriptions of all clients, and find those that match a topic. No I/O.
 
-Limits: the subscribers of _CACHED_TOPICS_MAX topics are cached.
+Limits: the subscribers of topics are cached, in CACHED_BYTES_MAX.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import lru_cache
+from sys import getsizeof
 from typing import Generic, NamedTuple, TypeVar
 
+from edgewater.limits import MIB
 from edgewater.protocol.topic_filters import filter_matches
+from stream_jobs.mappings.decoding.cache_budget import ENTRY_BYTES, CacheBudget
 
 from .wire.fields import encode_varint
 from .wire.incoming import Subscription
@@ -18,7 +21,7 @@ from .wire.properties import Property
 __all__ = ["Delivery", "SubscriptionTable", "combine_subscriptions", "has_wildcard", "is_valid_filter"]
 
 _FILTER_CHARACTERS_MAX = 1024
-_CACHED_TOPICS_MAX = 20_000
+CACHED_BYTES_MAX = 32 * MIB
 _CACHED_CHARACTERS_MAX = 512
 """Longer topics are not cached, because anonymous clients can choose topics of up to 65,535 characters."""
 
@@ -73,7 +76,9 @@ class SubscriptionTable(Generic[T]):
         self._by_filter: dict[str, dict[T, Subscription]] = {}
         self._by_subscriber: dict[T, set[str]] = {}
         self._wildcard_filters: dict[str, None] = {}
-        self._cache: dict[str, list[Match[T]]] = {}
+        self._cache: dict[str, tuple[Match[T], ...]] = {}
+        self._shared_matches: dict[tuple[Match[T], ...], tuple[Match[T], ...]] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._cache, self._shared_matches])
 
     def __len__(self) -> int:
         return len(self._by_filter)
@@ -112,26 +117,37 @@ class SubscriptionTable(Generic[T]):
 
     def clear_cache(self) -> None:
         """Call this when the answers of `may_read` change."""
-        self._cache.clear()
+        self._budget.clear()
 
     def _invalidate(self, topic_filter: str) -> None:
         if has_wildcard(topic_filter):
-            self._cache.clear()
+            self._budget.clear()
         else:
             self._cache.pop(topic_filter, None)
 
-    def find_matches(self, topic: str) -> list[Match[T]]:
+    def find_matches(self, topic: str) -> tuple[Match[T], ...]:
         """Return each subscriber of the topic once, if it may read it."""
         matches = self._cache.get(topic)
         if matches is None:
             matches = self._scan(topic)
-            if len(self._cache) >= _CACHED_TOPICS_MAX:
-                self._cache.clear()
-            if len(topic) <= _CACHED_CHARACTERS_MAX:
-                self._cache[topic] = matches
+            if len(topic) <= _CACHED_CHARACTERS_MAX and self._budget.admit():
+                matches = self._add_to_cache(topic, matches)
         return matches
 
-    def _scan(self, topic: str) -> list[Match[T]]:
+    def _add_to_cache(self, topic: str, matches: tuple[Match[T], ...]) -> tuple[Match[T], ...]:
+        # Most topics have the same subscribers, by wildcards. Those of an exact filter are not shared, because they
+        # would outlive their subscription there.
+        is_shared = topic not in self._by_filter
+        if not is_shared or matches not in self._shared_matches:
+            self._budget.charge(ENTRY_BYTES + getsizeof(matches) + sum(map(getsizeof, matches)))
+        if is_shared:
+            matches = self._shared_matches.setdefault(matches, matches)
+
+        self._budget.charge(ENTRY_BYTES + getsizeof(topic))
+        self._cache[topic] = matches
+        return matches
+
+    def _scan(self, topic: str) -> tuple[Match[T], ...]:
         wildcards = [topic_filter for topic_filter in self._wildcard_filters if filter_matches(topic_filter, topic)]
         by_subscriber: dict[T, list[Subscription]] = {}
         for topic_filter in (topic, *wildcards):
@@ -144,4 +160,4 @@ class SubscriptionTable(Generic[T]):
                 local = tuple(subscription for subscription in subscriptions if not subscription.no_local)
                 own_delivery = combine_subscriptions(local) if local else None
                 matches.append(Match(subscriber, combine_subscriptions(tuple(subscriptions)), own_delivery))
-        return matches
+        return tuple(matches)

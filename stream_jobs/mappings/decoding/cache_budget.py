@@ -40,12 +40,15 @@ class CacheBudget:
             self._misses += 1
             if self._misses < _MISSES_PER_ENTRY_MAX * self._entries:
                 return False
-            for cache in self._caches:
-                cache.clear()
-            self._bytes = self._entries = self._misses = 0
+            self.clear()
 
         self._entries += 1
         return True
 
     def charge(self, size: int) -> None:
         self._bytes += size
+
+    def clear(self) -> None:
+        for cache in self._caches:
+            cache.clear()
+        self._bytes = self._entries = self._misses = 0

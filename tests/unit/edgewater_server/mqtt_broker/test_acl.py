@@ -6,6 +6,7 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.system.clock import ManualClock
+from edgewater_server.mqtt_broker import acl
 from edgewater_server.mqtt_broker.acl import AccessControlList, Action, build_rules, parse_grants
 from edgewater_server.mqtt_broker.denied_publishes import NAMES_MAX, DenialTracker
 from edgewater_server.mqtt_broker.sensor_acl import is_routine_denial
@@ -96,7 +97,25 @@ def test_decisions_for_long_topics_are_not_cached() -> None:
     for number in range(10):
         assert access.denies("boiler", "publish to", f"edgewater/batch/{number}" + "x" * 60_000)
         assert not access.denies("boiler", "publish to", f"edgewater/batch/{'x' * 300}{number}/boiler")
-    assert access._cached_denies.cache_info().currsize == 0
+    assert not access._decisions
+
+
+def test_decisions_for_many_topics_are_made_once_each(monkeypatch) -> None:
+    access = AccessControlList(build_rules(mapped=["tele/#"]))
+    topics = [f"tele/{number}" for number in range(21_000)]
+    assert not any(access.denies("", "publish to", topic) for topic in topics)
+
+    monkeypatch.delattr(AccessControlList, "_evaluate")
+    assert not any(access.denies("", "publish to", topic) for topic in topics)
+
+
+def test_full_cache_stays_bounded_and_decisions_stay_right(monkeypatch) -> None:
+    monkeypatch.setattr(acl, "CACHED_BYTES_MAX", 10_000)
+    access = AccessControlList(build_rules())
+    for number in range(500):
+        topic = f"edgewater/batch/{number}/boiler"
+        assert [access.denies(user, "publish to", topic) for user in ("boiler", "pump")] == [False, True]
+        assert sum(map(len, access._decisions.values())) < 100
 
 
 def test_denial_alerts_are_rate_limited_and_the_list_of_users_is_bounded() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from edgewater_server.mqtt_broker import subscriptions
 from edgewater_server.mqtt_broker.subscriptions import Delivery, SubscriptionTable, is_valid_filter
 from edgewater_server.mqtt_broker.wire.incoming import Subscription
 
@@ -33,9 +34,29 @@ def test_cached_subscribers_are_used_until_a_matching_subscription_changes():
     table.remove_subscriber("pump")
     assert [match.subscriber for match in table.find_matches("a")] == ["fan"]
     table.remove("fan", "#")
-    assert (table.find_matches("a"), len(table)) == ([], 0)
+    assert (table.find_matches("a"), len(table)) == ((), 0)
 
 
 @pytest.mark.parametrize("topic_filter", ["", "a#", "#/a", "a+", "a/++/b"])
 def test_empty_filter_or_misplaced_wildcard_is_invalid(topic_filter):
     assert not is_valid_filter(topic_filter)
+
+
+def test_subscribers_of_many_topics_are_searched_once_each(monkeypatch):
+    table = SubscriptionTable(lambda _subscriber, topic: not topic.endswith("7"))
+    table.add("mapping", Subscription("tele/#", 1))
+    topics = [f"tele/{number}" for number in range(21_000)]
+    expected = [0 if topic.endswith("7") else 1 for topic in topics]
+    assert [len(table.find_matches(topic)) for topic in topics] == expected
+
+    monkeypatch.delattr(SubscriptionTable, "_scan")
+    assert [len(table.find_matches(topic)) for topic in topics] == expected
+
+
+def test_full_cache_stays_bounded_and_other_topics_still_match(monkeypatch):
+    monkeypatch.setattr(subscriptions, "CACHED_BYTES_MAX", 10_000)
+    table = SubscriptionTable()
+    table.add("mapping", Subscription("tele/#", 1))
+    for number in range(1000):
+        assert [match.subscriber for match in table.find_matches(f"tele/{number}")] == ["mapping"]
+        assert len(table._cache) < 100
