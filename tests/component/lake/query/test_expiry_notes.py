@@ -30,6 +30,7 @@ def here(tmp_path_factory):
     job = Job("plant")
     job.sql("days", "SELECT ts::DATE AS day, sum(value) AS total FROM readings GROUP BY ALL")
     job.sql("doubled", "SELECT day, 2 * total AS twice FROM days")
+    job.sql("levels", "SELECT ts, value FROM readings WHERE name = 'level'", final="10 min")
     with open_commits(folder) as commits:
         register_job(commits, job)
     return lake.open(folder)
@@ -47,6 +48,7 @@ def here(tmp_path_factory):
         ("FROM readings_all WHERE ts > now() - INTERVAL 20 DAY", True),
         ("FROM doubled WHERE day = current_date - 20", True),
         ("FROM doubled WHERE day = current_date - 1", False),
+        ("FROM levels_late WHERE ts > current_date - 20", True),
         (f"FROM counter_increase({ROWS}, INTERVAL 1 DAY, since := current_date - 20)", True),
         (f"FROM counter_increase({ROWS}, INTERVAL 1 DAY, since := current_date - 1)", False),
         ("FROM readings_1m WHERE minute > now() - INTERVAL 20 DAY", False),
