@@ -44,7 +44,9 @@ def add_devices_command(parser: Parser) -> None:
     parser.description = (
         "Lists every device, including those from mappings and imported files, with its last-seen time, row count, "
         "readings, agent version, problems and open alarms. Silent devices, which have missed four of their usual "
-        "intervals, come first."
+        "intervals, come first. ROWS counts the stored rows. Numbers are counted in readings_1m, so they count until "
+        "their minutes expire, and in readings_1h for a device that has no other rows left. If a running bridge or "
+        "mapping has counted more, its count is shown."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
