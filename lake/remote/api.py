@@ -5,7 +5,6 @@ Limits: the console's limits on time and memory apply, whatever the caller allow
 
 from __future__ import annotations
 
-import copy
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -86,7 +85,13 @@ class RemoteSnapshot:
     """The `SnapshotSource` of a remote lake. The console may release the snapshot once this object is gone."""
 
     def __init__(
-        self, address: ConsoleAddress, snapshot_id: str, transaction: int, versions: Mapping[str, int], timezone: str
+        self,
+        address: ConsoleAddress,
+        snapshot_id: str,
+        transaction: int,
+        versions: Mapping[str, int],
+        timezone: str,
+        original: RemoteSnapshot | None = None,
     ) -> None:
         self.transaction = transaction
         self.versions = dict(versions)
@@ -94,14 +99,12 @@ class RemoteSnapshot:
         self.timezone = timezone
         self._address = address
         self._id = snapshot_id
-        self._original: RemoteSnapshot | None = None
+        self._original = original  # A copy keeps the snapshot from being released.
 
     def with_timezone(self, timezone: str | None) -> RemoteSnapshot:
         """Return this snapshot with another default time zone. Raise RejectError if the zone is unknown."""
-        snapshot = copy.copy(self)
-        snapshot.timezone = _choose_timezone(timezone, self.timezone)
-        snapshot._original = self._original or self  # noqa: SLF001 - the copy keeps the snapshot from being released
-        return snapshot
+        zone = _choose_timezone(timezone, self.timezone)
+        return RemoteSnapshot(self._address, self._id, self.transaction, self.versions, zone, self._original or self)
 
     def files(self, table: str) -> NoReturn:
         """Raise RejectError, because the files are on another machine."""
