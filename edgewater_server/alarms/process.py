@@ -43,6 +43,8 @@ _BRIEF_FAILURE_S = 10.0
 """On a busy machine, the lake's leader can take several seconds to publish this service's commit."""
 _POLLS_PER_INTERVAL = 10
 """How often the service checks for new readings in each INTERVAL_S."""
+_QUERY_WAIT_S = 0.5
+"""The longest time for which the queries of rules delay a pass."""
 _STANDBY_POLL_S = 0.5
 _WATCH_INTERVAL_S = 2.0
 _HANDOVER_S = 10.0
@@ -167,7 +169,13 @@ class _AlarmProcess:
     def _run_as_owner(self) -> str:
         """Run the rules while this is the owner. Return why that has ended, unless the process is stopping."""
         # Nothing of an earlier term is used again, because another owner may have changed everything since.
-        service = AlarmService(self._rules_file, self._directory, self._lake)
+        service = AlarmService(self._rules_file, self._directory, self._lake, query_wait_s=_QUERY_WAIT_S)
+        try:
+            return self._run_term(service)
+        finally:
+            service.cancel_queries()  # A service that is fenced or fails is not closed.
+
+    def _run_term(self, service: AlarmService) -> str:
         self._fields = {}
         self._failed_s = None
         while not self._stopping.is_set() and self._ownership.claim() is Role.OWNER:

@@ -33,6 +33,7 @@ from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE, DestinationBook
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
 from edgewater_server.alarms.queries.query_rules import QueryEvaluator
+from edgewater_server.alarms.queries.query_runner import QueryRunner
 from edgewater_server.alarms.silence.ingest_status import (
     IngestStatus,
     StatusSource,
@@ -85,7 +86,8 @@ _SEVERITY_RANKS = {"critical": 2, "warning": 1}
 class AlarmService:
     """Runs the alarm rules in `file` for the stack in `directory`. It is not thread-safe.
 
-    A simulation can replace the clock, the source of the stack's status and the sender.
+    A simulation can replace the clock, the source of the stack's status and the sender. A pass waits for the queries of
+    rules for `query_wait_s`, and later passes apply the slower ones. By default it waits for all, as a simulation must.
     """
 
     def __init__(
@@ -97,6 +99,7 @@ class AlarmService:
         clock: Clock | None = None,
         read_status: StatusSource | None = None,
         sender: NotificationSender | None = None,
+        query_wait_s: float | None = None,
     ) -> None:
         self._directory = directory
         self._clock = clock or SystemClock()
@@ -108,6 +111,7 @@ class AlarmService:
         self._calls = CallQueue(directory, self._clock)
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
+        self._query_runner = QueryRunner(lake, self._timeline, self._clock, query_wait_s)
 
         self._is_loaded = False
         self._changed_at = self._first_run_at = self._timeline.now
@@ -138,7 +142,7 @@ class AlarmService:
         self._timeline.load(stored, self._thresholds.last_seqs)
         self._no_data = NoDataEvaluator(stored, self._timeline)
         self._silent_readings = SilentReadingEvaluator(stored, self._timeline)
-        self._queries = QueryEvaluator(stored, self._timeline, self._clock)
+        self._queries = QueryEvaluator(stored, self._timeline, self._clock, self._query_runner)
         self._problems = ProblemEvaluator(stored, self._timeline)
 
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
@@ -187,7 +191,7 @@ class AlarmService:
         Raise RetryError if the lake is temporarily unavailable, and StateTakenError if this service is fenced.
         """
         if self._rules_file.reload() or not self._is_loaded:
-            self.close(0.0)
+            self._store_state(0.0)
             self._load_state()
         now = self._read_clock()
         self._state_store.snapshot()  # Every later snapshot then includes this process's own commits.
@@ -218,6 +222,10 @@ class AlarmService:
             self._home_assistant.enqueue_updates(
                 snapshot, self._device_details, self._outbox, now, presence=document["devices"], silent_devices=silent
             )
+        # Queries would give wrong answers on a lake that is behind. They come last, because on a small machine the
+        # large reads that follow a start or an edit would otherwise wait for the turn of a slow rule.
+        if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
+            self._tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
         self._calls.update(self.rules, self._tracker.events, snapshot, now)
 
         self._commit_changes(everything=self._committed_transaction != self._state_store.transaction)
@@ -235,7 +243,7 @@ class AlarmService:
     def _evaluate_periodic_rules(
         self, document: IngestStatus, snapshot: InternalSnapshot, now: datetime
     ) -> datetime | None:
-        """Evaluate the no-data, built-in, problem and query rules, and apply users' acknowledgements and mutes.
+        """Evaluate the no-data, built-in and problem rules, and apply users' acknowledgements and mutes.
 
         Return the time up to which received rows are in the lake, or None if that is unknown.
         """
@@ -261,9 +269,6 @@ class AlarmService:
 
         period_s = compute_period_s(self._clock.monotonic_s() - started_s)
         self._next_status_check_s = started_s + INTERVAL_S * max(0.9, period_s)
-        # Queries would give wrong answers on a lake that is behind.
-        if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
-            tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
         return committed_until
 
     def _get_committed_until(self, document: IngestStatus, now: datetime) -> datetime | None:
@@ -439,8 +444,16 @@ class AlarmService:
             for alarm in alarms
         ]
 
+    def cancel_queries(self, timeout_s: float = 3.0) -> None:
+        """Stop the queries of rules that are still running. This needs no lake, so a fenced service can do it."""
+        self._query_runner.cancel_all(timeout_s)
+
     def close(self, timeout_s: float = 3.0) -> None:
-        """Wait for deliveries in progress, then store all state. Raise RetryError if the lake is unavailable."""
+        """Cancel queries, wait for deliveries, then store all state. Raise RetryError if the lake is unavailable."""
+        self.cancel_queries(timeout_s)
+        self._store_state(timeout_s)
+
+    def _store_state(self, timeout_s: float) -> None:
         if self._is_loaded:
             self._is_loaded = False
             self._sender.wait(timeout_s)

@@ -3,7 +3,7 @@
 Each row of a query means that the condition holds for a device. `change_rules.py` and `table_rules.py` give the same
 answer for the other three. They all run only while the lake is up to date, and their alarms are never retracted. `for`
 and `ends_after` are measured in steady time, from one run to another, and are stored so that they continue after a
-restart.
+restart. A result refers to the time at which its query started, even if a later pass applies it (`query_runner.py`).
 
 Limits: a query may run for TIMEOUT_S, and its rule then pauses nine times as long, but at most a minute.
 """
@@ -12,9 +12,11 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
+from threading import Event
 from typing import Any
 
 import msgspec
@@ -33,21 +35,28 @@ from lake.names.references import is_missing_name_error
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
 from .change_rules import ChangeEvaluator
+from .query_runner import Moment, QueryRunner
 from .table_rules import TableRule
 
 __all__ = ["TIMEOUT_S", "QueryEvaluator"]
 
 TIMEOUT_S = 10.0
 
+_KeysByRule = Mapping[str, list[AlarmKey]]
+
 
 def _run_rule_query(
-    snapshot: InternalSnapshot, alarm: AlarmRule, device_details: DeviceDetails, now: datetime
+    snapshot: InternalSnapshot,
+    alarm: AlarmRule,
+    device_details: DeviceDetails,
+    now: datetime,
+    cancel: Event | None = None,
 ) -> list[Occurrence]:
     """Run the rule's query and return an occurrence for each row of a device that the rule watches.
 
     Raise RejectError if the query fails or its columns are unusable.
     """
-    rows = snapshot.query(alarm.sql, timeout_s=TIMEOUT_S).arrow()
+    rows = snapshot.query(alarm.sql, timeout_s=TIMEOUT_S, cancel=cancel).arrow()
     if "device" not in rows.column_names:
         raise RejectError("the query has no column named device; add one to its SELECT")
 
@@ -64,6 +73,25 @@ def _run_rule_query(
             more = {name: "" if cell is None else str(cell) for name, cell in row.items()}
             occurrences.append(Occurrence(alarm, device, reading, now, None, value, bound, more=more))
     return occurrences
+
+
+def _find_occurrences(
+    device_details: DeviceDetails,
+    send_intervals: SendIntervals,
+    snapshot: InternalSnapshot,
+    alarm: AlarmRule,
+    now: datetime,
+    cancel: Event,
+) -> list[Occurrence]:
+    """Return what holds for a rule with `sql` or `table`. This runs in a thread of its own."""
+    try:
+        if alarm.table:
+            return TableRule(snapshot, alarm, device_details, send_intervals).evaluate(now, TIMEOUT_S, cancel)
+        return _run_rule_query(snapshot, alarm, device_details, now, cancel)
+    except RejectError as error:
+        if is_missing_name_error(snapshot, alarm.sql, error):
+            return []  # A table that does not exist has no rows.
+        raise
 
 
 def _to_number(cell: Any) -> float | None:
@@ -87,7 +115,10 @@ class _Condition(msgspec.Struct):
 class QueryEvaluator:
     """Evaluates query rules. Call `set_rules()` first. `problems` holds the latest error of each failing rule."""
 
-    def __init__(self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, clock: Clock) -> None:
+    def __init__(
+        self, stored: Mapping[tuple[str, str], StateEntries], timeline: Timeline, clock: Clock, runner: QueryRunner
+    ) -> None:
+        self._runner = runner
         self._timeline = timeline
         self._clock = clock
         self._conditions: dict[AlarmKey, _Condition] = {}
@@ -117,9 +148,11 @@ class QueryEvaluator:
         self._device_details = device_details
         self._raised = {occurrence.key: occurrence for occurrence in holding}
         self._changes.set_rules(self._rules.values(), device_details)
-        self._groups = _group_rules(self._rules.values())
+        self._change_groups = _group_change_rules(self._rules.values())
+        self._runner.cancel_outdated(self._rules.values())
         self._due_s: dict[str, float] = {}
         """When the group of each rule is due, if the rule has been evaluated since its hours began."""
+        self._rules_set_at = self._timeline.steady
         self.problems.clear()
 
         for key, condition in [*self._conditions.items()]:
@@ -145,57 +178,73 @@ class QueryEvaluator:
             keys[key[0]].append(key)
 
         ended: list[Occurrence | None] = []
-        for group in self._groups:
-            active = []
-            for alarm in group:
-                # A change within the hours may arrive after them.
-                if alarm.change is not None or alarm.is_active_at(self._timeline.now):
-                    active.append(alarm)
-                else:
-                    self._due_s.pop(alarm.name, None)
-                    ended += [self._end(key, OUTSIDE_HOURS) for key in keys[alarm.name]]
-
+        for group in self._change_groups:
+            # These ignore `hours` here, because a change within the hours may arrive after them.
             started_s = self._clock.monotonic_s()
-            if any(started_s >= self._due_s.get(alarm.name, 0.0) for alarm in active):
-                results = self._run_group(snapshot, active, send_intervals)
-                for name, occurrences in results.items():
-                    ended += self._apply_result(self._rules[name], occurrences, keys[name])
-                period_s = compute_period_s(self._clock.monotonic_s() - started_s)
-                due_s = started_s + max(period_s, min(alarm.every_s for alarm in active))
-                self._due_s |= {alarm.name: due_s for alarm in active}
+            if any(started_s >= self._due_s.get(alarm.name, 0.0) for alarm in group):
+                at = Moment(self._timeline.now, self._timeline.steady)
+                find_changes = partial(self._changes.evaluate, snapshot, group[0].stream, send_intervals)
+                ended += self._apply_outcome(group, find_changes, at, keys)
+                self._schedule(group, started_s, self._clock.monotonic_s())
+
+        ended += self._evaluate_queries(send_intervals, keys)
         return [*self._raised.values(), *filter(None, ended)]
 
-    def _run_group(
-        self, snapshot: InternalSnapshot, alarms: list[AlarmRule], send_intervals: SendIntervals
-    ) -> dict[str, list[Occurrence]]:
-        """Return what holds now, by rule. If that is unknown, note the problem and return nothing."""
-        first = alarms[0]
-        now = self._timeline.now
-        try:
-            if first.change is not None:
-                occurrences = self._changes.evaluate(snapshot, first.stream, send_intervals)
-            elif first.table:
-                occurrences = TableRule(snapshot, first, self._device_details, send_intervals).evaluate(now, TIMEOUT_S)
+    def _evaluate_queries(self, send_intervals: SendIntervals, keys: _KeysByRule) -> list[Occurrence | None]:
+        """Start the rules with `sql` or `table` that are due, and apply the results that are ready."""
+        ended: list[Occurrence | None] = []
+        active = []
+        for alarm in self._rules.values():
+            if alarm.change is not None:
+                continue
+            if alarm.is_active_at(self._timeline.now):
+                active.append(alarm)
             else:
-                occurrences = _run_rule_query(snapshot, first, self._device_details, now)
-        except RejectError as error:
-            if not (first.sql and is_missing_name_error(snapshot, first.sql, error)):
-                self.problems |= {alarm.name: f"alarm {alarm.name}: {error}" for alarm in alarms}
-                return {}
-            occurrences = []  # A table that does not exist has no rows.
+                self._due_s.pop(alarm.name, None)
+                ended += [self._end(key, self._timeline.now, OUTSIDE_HOURS) for key in keys[alarm.name]]
 
-        results: dict[str, list[Occurrence]] = {alarm.name: [] for alarm in alarms}
+        now_s = self._clock.monotonic_s()
+        due = [alarm for alarm in active if now_s >= self._due_s.get(alarm.name, 0.0)]
+        # The loop changes the intervals while a query runs.
+        runs = self._runner.run(active, due, partial(_find_occurrences, self._device_details, dict(send_intervals)))
+        for alarm in active:
+            if run := runs.get(alarm.name):
+                ended += self._apply_outcome([alarm], run.get_result, run.at, keys)
+                if run.at.steady >= self._rules_set_at:  # Otherwise it may lack devices that the rule watches now.
+                    self._schedule([alarm], run.started_s, run.ended_s)
+        return ended
+
+    def _schedule(self, alarms: list[AlarmRule], started_s: float, ended_s: float) -> None:
+        period_s = max(compute_period_s(ended_s - started_s), min(alarm.every_s for alarm in alarms))
+        self._due_s |= {alarm.name: started_s + period_s for alarm in alarms}
+
+    def _apply_outcome(
+        self, alarms: list[AlarmRule], get_result: Callable[[], list[Occurrence]], at: Moment, keys: _KeysByRule
+    ) -> list[Occurrence | None]:
+        """Apply what held for these rules, and return the alarms that end. If that is unknown, note the problem."""
+        try:
+            occurrences = get_result()
+        except RejectError as error:
+            self.problems |= {alarm.name: f"alarm {alarm.name}: {error}" for alarm in alarms}
+            return []
+
+        by_rule = defaultdict[str, list[Occurrence]](list)
         for occurrence in occurrences:
-            if occurrence.alarm.name in results:
-                results[occurrence.alarm.name].append(occurrence)
-        for name in results:
-            self.problems.pop(name, None)
-        return results
+            # The registry may have changed while the query ran.
+            if occurrence.alarm.watches(occurrence.device, self._device_details(occurrence.device)):
+                by_rule[occurrence.alarm.name].append(occurrence)
+
+        ended: list[Occurrence | None] = []
+        for alarm in alarms:
+            self.problems.pop(alarm.name, None)
+            ended += self._apply_result(alarm, by_rule[alarm.name], at, keys[alarm.name])
+        return ended
 
     def _apply_result(
-        self, alarm: AlarmRule, occurrences: list[Occurrence], known_keys: list[AlarmKey]
+        self, alarm: AlarmRule, occurrences: list[Occurrence], at: Moment, known_keys: list[AlarmKey]
     ) -> list[Occurrence | None]:
-        steady = self._timeline.steady
+        now = at.now
+        steady = at.steady
         query = _checksum(alarm)
         current = {occurrence.key: occurrence for occurrence in occurrences}
         ended: list[Occurrence | None] = []
@@ -205,7 +254,7 @@ class QueryEvaluator:
             if condition is None or condition.first_false or condition.query != query:
                 self._changed.add(key)
             if condition is None:
-                began = steady - (self._timeline.now - occurrence.since)  # Late rows can show that it began earlier.
+                began = steady - (now - occurrence.since)  # Late rows can show that it began earlier.
                 condition = self._conditions[key] = _Condition(query, occurrence.since, began, steady)
             condition.query = query
             condition.last_true = steady
@@ -214,7 +263,7 @@ class QueryEvaluator:
             if condition.is_raised(alarm) != (key in self._raised):
                 self._changed.add(key)
                 if key in self._raised:  # `for` has been made longer.
-                    ended.append(replace(self._raised.pop(key), until=self._timeline.now, reason=RULE_CHANGED))
+                    ended.append(replace(self._raised.pop(key), until=now, reason=RULE_CHANGED))
                 else:
                     self._raised[key] = replace(occurrence, since=condition.since)
 
@@ -226,21 +275,21 @@ class QueryEvaluator:
             if condition.first_false is None:
                 condition.first_false = steady
                 self._changed.add(key)
-            if not alarm.is_active_at(self._timeline.now):
-                ended.append(self._end(key, OUTSIDE_HOURS))
+            if not alarm.is_active_at(now):
+                ended.append(self._end(key, now, OUTSIDE_HOURS))
             elif condition.query != query:
-                ended.append(self._end(key, RULE_CHANGED))
+                ended.append(self._end(key, now, RULE_CHANGED))
             elif key not in self._raised or (steady - condition.first_false).total_seconds() >= alarm.ends_after_s:
-                ended.append(self._end(key))
+                ended.append(self._end(key, now))
         return ended
 
-    def _end(self, key: AlarmKey, reason: str | None = None) -> Occurrence | None:
+    def _end(self, key: AlarmKey, until: datetime, reason: str | None = None) -> Occurrence | None:
         """Drop a condition, and return its ended alarm if it had one."""
         self._forget(key)
         occurrence = self._raised.pop(key, None)
         if occurrence is None:
             return None
-        return replace(occurrence, until=self._timeline.now, reason=reason)
+        return replace(occurrence, until=until, reason=reason)
 
     def _forget(self, key: AlarmKey) -> None:
         del self._conditions[key]
@@ -259,16 +308,13 @@ class QueryEvaluator:
         return {"queries": entries}
 
 
-def _group_rules(alarms: Iterable[AlarmRule]) -> list[list[AlarmRule]]:
-    """Group the rules with `rises` or `falls` by their table. Each other rule is evaluated alone."""
-    groups: list[list[AlarmRule]] = []
+def _group_change_rules(alarms: Iterable[AlarmRule]) -> list[list[AlarmRule]]:
+    """Group the rules with `rises` or `falls` by their table."""
     changes_by_stream = defaultdict[str, list[AlarmRule]](list)
     for alarm in alarms:
-        if alarm.change is None:
-            groups.append([alarm])
-        else:
+        if alarm.change is not None:
             changes_by_stream[alarm.stream].append(alarm)
-    return [*changes_by_stream.values(), *groups]
+    return [*changes_by_stream.values()]
 
 
 def _checksum(alarm: AlarmRule) -> int:

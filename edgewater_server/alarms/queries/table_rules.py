@@ -14,6 +14,7 @@ import math
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from operator import itemgetter
+from threading import Event
 from typing import Any
 
 from edgewater.protocol.streams import IMPORTED
@@ -41,14 +42,14 @@ class TableRule:
         self._send_intervals = send_intervals
         self._delay_s = find_table_delay_s(snapshot, rule.table)
 
-    def evaluate(self, now: datetime, timeout_s: float) -> list[Occurrence]:
+    def evaluate(self, now: datetime, timeout_s: float, cancel: Event | None = None) -> list[Occurrence]:
         """Return an occurrence for each watched device for which the rule holds at `now`."""
         sql = f"""SELECT device, max({{'seen_s': seen_s, 'received_s': received_s}}) AS newest
             FROM ({self._select_rows(now, now)}) WHERE is_live GROUP BY device"""  # noqa: S608 - quoted
         now_s = now.timestamp()
 
         occurrences = []
-        for row in self._snapshot.query(sql, timeout_s=timeout_s).arrow().to_pylist():
+        for row in self._snapshot.query(sql, timeout_s=timeout_s, cancel=cancel).arrow().to_pylist():
             device = row["device"]
             seen_s = row["newest"]["seen_s"]
             if self._watches(device) and self._find_end_s(device, seen_s, row["newest"]["received_s"]) > now_s:

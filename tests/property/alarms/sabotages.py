@@ -62,7 +62,7 @@ SABOTAGES = {
     # Remote sites
     "send-intervals-are-ignored": _replace(
         REMOTE_SEEDS_FROM,
-        "service:AlarmService._evaluate_periodic_rules",
+        "service:AlarmService.run_once",
         "snapshot, self._send_intervals)",
         "snapshot, {})",
     ),
