@@ -40,7 +40,8 @@ def test_documented_sql_excludes_corrects_and_bounds_rows_with_an_unset_clock(tm
             found: list[dict[str, Any]] = here.query(sql).arrow().to_pylist()
             return found
 
-        without, joined, bounds = (block.text for block in blocks_of(PAGE.read_text("utf-8")) if block.info == "sql")
+        queries = [block.text for block in blocks_of(PAGE.read_text("utf-8")) if block.info == "sql"]
+        without, joined, bounds = (query for query in queries if "unset_clock" in query)
         assert len(ask(without)) == 2
         right = [row["ts"] for row in ask("SELECT ts FROM readings WHERE seq = 1 ORDER BY ts")]
         found = ask(f"SELECT seq, ts, unsure FROM ({joined}) ORDER BY seq, ts")
