@@ -148,7 +148,8 @@ class AlarmService:
         self._tracker = AlarmTracker(snapshot, self._first_run_at, self._timeline.now)
         self._outbox = NotificationOutbox(snapshot, self._destinations, self.rules.receivers, self._timeline)
         self._calls.load(snapshot, self.rules, self._tracker.open.values(), read_utc(self._clock))
-        self._results = [ResultExporter(result, self._clock) for result in self.rules.results]
+        export_states = stored["exports", "export"]
+        self._results = [ResultExporter(result, self._clock, export_states) for result in self.rules.results]
         self._audience_notices = check_audiences(self.rules)
         self._registry_version: object = None
         self._alarms_table_version: int | None = None
@@ -370,6 +371,7 @@ class AlarmService:
         state = {}
         for part in parts:
             state.update(part.take_changes())
+        state["exports"] = dict(exporter.expiry.encode_state() for exporter in self._results)
         encode = msgspec.msgpack.encode
         state["process"] = {"began": encode(self._first_run_at), "changed": encode(self._changed_at)}
         self._committed_transaction = None  # If this commit fails, no pass succeeds before one has committed.
@@ -416,6 +418,7 @@ class AlarmService:
         ]
 
         notices = [*self._audience_notices, *self._no_data.notices, *self._queries.notices, *self._thresholds.notices]
+        notices += [notice for exporter in self._results for notice in exporter.expiry.notices]
         return {
             "alarms_watched": len(self.rules.alarms),
             "alarms_open": len(self._tracker.open),

@@ -5,7 +5,7 @@ not matter whether maintenance has moved a row, or how long the service was stop
 Each address of a receiver makes its own progress. A new address does not get the rows that all earlier ones have had.
 
 Guarantees: a row is retried until the receiver accepts it, rejects its content or is removed from the settings. It may
-arrive more than once.
+arrive more than once. If retention deletes it first, the status says so (see `expiry_watch.py`).
 
 Limits: ROWS_MAX rows are queued for each address, or about BYTES_MAX of a table with arrays or bytes. After a scan for
 new rows it pauses nine times as long, but at most a minute.
@@ -20,6 +20,7 @@ from datetime import datetime
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from edgewater.system.clock import Clock
@@ -35,6 +36,9 @@ from lake.query.engine import run_query
 from lake.query.row_limits import limit_rows_by_bytes
 from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier, quote_literal
+from stream_jobs.jobs.state_store import StateEntries
+
+from .expiry_watch import ExpiryWatch
 
 __all__ = ["ROWS_MAX", "SENT_ROWS", "SENT_SCHEMA", "ResultExporter", "build_export_query"]
 
@@ -56,34 +60,51 @@ def build_export_query(result: ResultExport) -> str:
 
 
 class ResultExporter:
-    """Exports one table to one receiver. The caller must store the `delivered` rows, then clear that list."""
+    """Exports one table to one receiver. The caller must store the `delivered` rows, then clear that list.
 
-    def __init__(self, result: ResultExport, clock: Clock) -> None:
+    With them it stores the state of `expiry`, which it passes as `stored` after a restart.
+    """
+
+    def __init__(self, result: ResultExport, clock: Clock, stored: StateEntries | None = None) -> None:
         self._clock = clock
         self._result = result
         self._exports: dict[Destination, _DestinationExport] = {}
         self.delivered: list[dict[str, Any]] = []
         """The outcomes, including rejections, that are not yet stored in the table SENT_ROWS."""
         self.problem = ""
+        self.expiry = ExpiryWatch(result, stored or {})
 
     def enqueue_rows(self, snapshot: InternalSnapshot, messages: NotificationOutbox, now: datetime) -> None:
         """Queue the next unsent rows for each destination that has none waiting."""
         destinations = messages.book.list_current(self._result.receiver)
+        unsent_from_s = self.expiry.unsent_from_s
         self._exports = {
-            key: self._exports.get(key) or _DestinationExport(self._result, key, self.delivered, self._clock)
+            key: self._exports.get(key)
+            or _DestinationExport(self._result, key, self.delivered, self._clock, unsent_from_s)
             for key in destinations
         }
+        unread_from_s = min((export.unread_from_s for export in self._exports.values()), default=unsent_from_s)
+        self.expiry.check(snapshot, unread_from_s, now.timestamp())
+
         for export in self._exports.values():
             export.destination_count = len(destinations)
             export.enqueue_rows(snapshot, messages, now)
         self.problem = max((export.problem for export in self._exports.values()), default="")
+        self.expiry.unsent_from_s = min(
+            (export.unsent_from_s for export in self._exports.values()), default=unsent_from_s
+        )
 
 
 class _DestinationExport:
     """Exports one table to one destination, and appends the outcomes to `delivered`."""
 
     def __init__(
-        self, result: ResultExport, destination: Destination, delivered: list[dict[str, Any]], clock: Clock
+        self,
+        result: ResultExport,
+        destination: Destination,
+        delivered: list[dict[str, Any]],
+        clock: Clock,
+        unsent_from_s: float,
     ) -> None:
         self._clock = clock
         self._result = result
@@ -91,15 +112,25 @@ class _DestinationExport:
         self._delivered = delivered
         self._scanned_files: set[str] = set()
         self._scanned_version: object = None
+        self._time_column: str | None = None
         self._waiting = 0
         self._due_s = 0.0
+        self._queued_from_s = unsent_from_s
+        self.unread_from_s = unsent_from_s
+        """The rows before this time are sent or queued, so that retention may delete them."""
         self.destination_count = 1
         self.problem = ""
+
+    @property
+    def unsent_from_s(self) -> float:
+        return self._queued_from_s if self._waiting else self.unread_from_s
 
     def enqueue_rows(self, snapshot: InternalSnapshot, messages: NotificationOutbox, now: datetime) -> None:
         started_s = self._clock.monotonic_s()
         table = self._result.table
         state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
+        if state == self._scanned_version and not self.problem:
+            self.unread_from_s = now.timestamp()
         if self._waiting or started_s < self._due_s or state == self._scanned_version:
             return
 
@@ -108,17 +139,19 @@ class _DestinationExport:
         except RejectError as error:
             is_warning = is_missing_name_error(snapshot, build_export_query(self._result), error)
             self.problem = "" if is_warning else f"results of {table}: {error}"
-            rows = []
+            rows = pa.table({})
             is_complete = True
         else:
             self.problem = ""
+        if not self.problem:
+            self._advance_times(rows, is_complete, now.timestamp())
         self._scanned_version = state if is_complete else None
         self._due_s = started_s + compute_period_s(self._clock.monotonic_s() - started_s)
 
         delivered_ids = {
             record["id"] for record in self._delivered if record["destination"] in (None, self._destination.label)
         }
-        rows_by_id = {row.pop("edgewater_id"): row for row in rows}
+        rows_by_id = {row.pop("edgewater_id"): row for row in _to_json_values(rows)}
         for row_id, row in rows_by_id.items():
             if row_id not in delivered_ids and row_id not in messages.waiting[self._destination]:
                 fields = {"device": "", **{key: "" if value is None else str(value) for key, value in row.items()}}
@@ -126,7 +159,18 @@ class _DestinationExport:
                 messages.add(Notification(row_id, self._destination, now, fields, document, self._record_outcome))
                 self._waiting += 1
 
-    def _query_unsent(self, snapshot: InternalSnapshot) -> tuple[list[dict[str, Any]], bool]:
+    def _advance_times(self, rows: pa.Table, is_complete: bool, now_s: float) -> None:
+        """Note how far a scan has read. The `rows` of a table are its oldest unsent ones; a view's have no order."""
+        self._queued_from_s = self.unread_from_s
+        if self._time_column in rows.column_names:
+            times = pc.min_max(rows[self._time_column].cast(pa.timestamp("us", "UTC")).cast(pa.int64())).as_py()
+            if times["min"] is not None:
+                self._queued_from_s = min(times["min"] / 1e6, now_s)
+                self.unread_from_s = min(times["max"] / 1e6, now_s)
+        if is_complete:
+            self.unread_from_s = now_s
+
+    def _query_unsent(self, snapshot: InternalSnapshot) -> tuple[pa.Table, bool]:
         """Return the oldest unsent rows, and whether they are all of the unsent rows."""
         table = self._result.table
         limit = limit_rows_by_bytes(snapshot, table, ROWS_MAX, BYTES_MAX) + len(self._delivered)
@@ -134,6 +178,7 @@ class _DestinationExport:
         time_columns = sorted(
             (column.name for column in columns if column.type == "timestamp"), key=lambda name: name != "ts"
         )
+        self._time_column = time_columns[0] if time_columns else None
 
         # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
         sql = f"""FROM (SELECT *, md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row))) AS edgewater_id
@@ -141,7 +186,7 @@ class _DestinationExport:
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
             sql += f" ANTI JOIN ({self._build_finished_query(snapshot)}) s ON s.id = r.edgewater_id"
-        sql += f" ORDER BY {quote_identifier(time_columns[0]) if time_columns else 'ALL'} LIMIT {limit}"
+        sql += f" ORDER BY {quote_identifier(self._time_column) if self._time_column else 'ALL'} LIMIT {limit}"
 
         if columns and not is_mergeable(columns):
             # The rows of such a table do not depend on other files, so only the files that are new need a scan.
@@ -153,7 +198,7 @@ class _DestinationExport:
                 self._scanned_files = {*files}
         else:
             rows = snapshot.query(sql).arrow()
-        return _to_json_values(rows), rows.num_rows < limit
+        return rows, rows.num_rows < limit
 
     def _build_finished_query(self, snapshot: InternalSnapshot) -> str:
         """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""

@@ -32,7 +32,7 @@ from lake.tables.schema import HOURS
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_note", "explain_expired"]
+__all__ = ["add_note", "explain_expired", "list_inputs"]
 
 
 def explain_expired(
@@ -82,7 +82,7 @@ def _find_bounds(snapshot: InternalSnapshot, sql: str, limits: QueryLimits) -> d
     bounds_by_table: dict[str, set[str]] = {}
     for read in find_table_reads(sql):
         bounds = {comparison.bound for comparison in read.condition.list_comparisons()}
-        for table in expired_tables & _list_inputs(snapshot, read.table):
+        for table in expired_tables & list_inputs(snapshot, read.table):
             bounds_by_table.setdefault(table, set()).update(bounds, macro_bounds)
     return bounds_by_table
 
@@ -98,7 +98,7 @@ def _list_macro_bounds(sql: str) -> list[str]:
     return bounds
 
 
-def _list_inputs(snapshot: InternalSnapshot, name: str) -> set[str]:
+def list_inputs(snapshot: InternalSnapshot, name: str) -> set[str]:
     """Return a table's name, or the names of the tables from which a view is computed."""
     views = find_required_queries(name, snapshot.saved_queries)
     names = {name, *(table for view in views for table in view.reads)}
