@@ -105,7 +105,7 @@ def test_decisions_for_many_topics_are_made_once_each(monkeypatch) -> None:
     topics = [f"tele/{number}" for number in range(21_000)]
     assert not any(access.denies("", "publish to", topic) for topic in topics)
 
-    monkeypatch.delattr(AccessControlList, "_evaluate")
+    monkeypatch.delattr(acl, "filter_matches")
     assert not any(access.denies("", "publish to", topic) for topic in topics)
 
 
