@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,6 +16,7 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError, RetryError, StopError
+from edgewater.system.clock import ManualClock
 from lake.cli.commands import add_commands
 from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import partials_from
@@ -35,7 +37,8 @@ def _run(*arguments: str) -> int:
 def directory(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Create a lake with two transactions. The second is from a device with control characters in its name."""
     folder = tmp_path_factory.mktemp("lakes") / "lake"
-    with lake.open(folder, create=True) as here:
+    # With a running clock, a slow machine would renew the lease, which adds a record.
+    with lake.open(folder, create=True, clock=ManualClock(time.time_ns() // 1000)) as here:
         for seq, device in enumerate(("pi4", "\x1b[2Jpi5")):
             rows = readings(10, seq=seq, device=device)
             link = PositionUpdate(
