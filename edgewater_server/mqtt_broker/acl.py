@@ -28,7 +28,7 @@ from edgewater.limits import MIB
 from edgewater.protocol.call_messages import CALL_TOPIC_PREFIX, DISCOVERY_TOPIC_PREFIX, REPLY_TOPIC_PREFIX
 from edgewater.protocol.topic_filters import filter_matches, filters_overlap
 from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX, ack_topic, shard_filters
-from stream_jobs.mappings.decoding.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
+from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["AccessControlList", "AclRule", "Action", "build_rules", "parse_grants"]
 

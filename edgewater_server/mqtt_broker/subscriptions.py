@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from edgewater.limits import MIB
 from edgewater.protocol.topic_filters import filter_matches
-from stream_jobs.mappings.decoding.cache_budget import ENTRY_BYTES, CacheBudget
+from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget
 
 from .wire.fields import encode_varint
 from .wire.incoming import Subscription

@@ -6,7 +6,7 @@ elements of an array and the records of a Kafka topic mostly have the same field
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: the cache takes about CACHED_BYTES_MAX of memory (see `cache_budget.py`), and a payload that is one object has
+Limits: the cache takes about CACHED_BYTES_MAX of memory (see `CacheBudget`), and a payload that is one object has
 at most PAYLOAD_BYTES_MAX.
 """
 
@@ -21,8 +21,7 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.limits import MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-
-from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
+from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["FlatJsonReader", "ObjectColumns"]
 

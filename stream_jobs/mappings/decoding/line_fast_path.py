@@ -6,7 +6,7 @@ line with one number, as InfluxDB exports them, is then not even parsed: all of 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: the cache takes about CACHED_BYTES_MAX of memory (see `cache_budget.py`). Series share the tags and the names
+Limits: the cache takes about CACHED_BYTES_MAX of memory (see `CacheBudget`). Series share the tags and the names
 that they have in common, so that is enough for 75,000 hosts or more.
 """
 
@@ -21,10 +21,10 @@ from edgewater.limits import MIB, STRING_BYTES_MAX
 from edgewater.protocol.reading_values import convert_declared_string
 from edgewater.protocol.streams import READINGS
 from edgewater.protocol.time_units import guess_time_unit
+from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 from stream_jobs.mappings.definition.rules import Mapping, MappingRule
 from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
 
-from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES, DecodedItem
 from .payload_times import VALID_FROM_US, VALID_UNTIL_US
 

@@ -13,8 +13,7 @@ from fnmatch import fnmatchcase
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.limits import MIB
-
-from .cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
+from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 __all__ = ["ReadingScales"]
 

@@ -1,4 +1,4 @@
-"""Bound the memory of a fast path's cache. No I/O.
+"""Bound the memory of a cache of series or topics. No I/O.
 
 Senders go through their series in a cycle, for which evicting the oldest entry would give no hits at all. So a full
 cache keeps what it has. It starts anew after many misses, because series come and go, as those of containers do.
