@@ -1,4 +1,4 @@
-"""Look up the unit, the kind and the limits of a reading, or of a stream's column, in a device's registry values.
+"""Look up the settings of a reading, or of a stream's column, such as its unit, in a device's registry values.
 
 `rms.unit` applies to the reading `rms` and to every column of that name. `vibration.rms.unit` applies only to the
 column in the stream `vibration`, and takes precedence there.
@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
-__all__ = ["ReadingKind", "get_reading_kind", "get_reading_setting", "list_registry_names", "list_setting_keys"]
+__all__ = [
+    "CounterRestarts",
+    "ReadingKind",
+    "get_counter_restarts",
+    "get_reading_kind",
+    "get_reading_setting",
+    "list_registry_names",
+    "list_setting_keys",
+]
 
 
 class ReadingKind(StrEnum):
@@ -19,6 +27,15 @@ class ReadingKind(StrEnum):
     """A running total, such as a meter's."""
     STATE = "state"
     """A number or text that holds until the next one."""
+
+
+class CounterRestarts(StrEnum):
+    """When a counter starts again. The values are those of the argument `restarts` of `counter_increase`."""
+
+    NEVER = "never"
+    """A lifetime total."""
+    DAILY = "daily"
+    """A counter that is reset once a day."""
 
 
 def list_registry_names(stream: str, reading: str) -> list[str]:
@@ -32,7 +49,7 @@ def list_setting_keys(stream: str, reading: str, settings: Iterable[str]) -> lis
 
 
 def get_reading_setting(values: Mapping[str, str], stream: str, reading: str, setting: str) -> str:
-    """Return `setting` (unit, kind, low or high), or an empty string if unset. A reading has an empty `stream`."""
+    """Return a `setting` such as the unit, or an empty string if it is unset. A reading has an empty `stream`."""
     for name in list_registry_names(stream, reading):
         if value := values.get(f"{name}.{setting}"):
             return value
@@ -44,3 +61,12 @@ def get_reading_kind(values: Mapping[str, str], stream: str, reading: str) -> Re
     kind = get_reading_setting(values, stream, reading, "kind")
     # A user's own transaction can append any text to the registry.
     return ReadingKind(kind) if kind in list(ReadingKind) else None
+
+
+def get_counter_restarts(values: Mapping[str, str], stream: str, reading: str) -> CounterRestarts | None:
+    """Return when a counter is declared to restart, or None if that must be guessed or the reading is no counter."""
+    if get_reading_kind(values, stream, reading) != ReadingKind.COUNTER:
+        return None
+
+    restarts = get_reading_setting(values, stream, reading, "restarts")
+    return CounterRestarts(restarts) if restarts in list(CounterRestarts) else None

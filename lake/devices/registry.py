@@ -1,7 +1,7 @@
 """The device registry: metadata that users attach to devices, stored in the lake and queryable with SQL.
 
     edgewater_devices   a device's name, site, owner, position, whether it is `expected`, and labels (`label_kind`)
-    edgewater_limits    the unit, kind and limits of a reading, for one device or for all (`*`)
+    edgewater_limits    the unit, kind, restarts and limits of a reading, for one device or for all (`*`)
 
 Both tables hold one partial row per change, and the last value of each column wins. Null means unchanged, and an empty
 string clears a value. The view `devices` has every device that has sent a reading or is registered. The view
@@ -29,7 +29,7 @@ from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
 from lake.devices.inheritance import inherit_values
-from lake.devices.reading_settings import ReadingKind
+from lake.devices.reading_settings import CounterRestarts, ReadingKind
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -61,7 +61,7 @@ __all__ = [
 LABELS_MAX = 100
 _BOOLEAN_WORDS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
-_READING = re.compile(r"(.{1,128})\.(unit|kind|low|high)", re.DOTALL)
+_READING = re.compile(r"(.{1,128})\.(unit|kind|restarts|low|high)", re.DOTALL)
 
 
 class UnknownKeyError(RejectError):
@@ -266,6 +266,8 @@ def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str
         return value  # Any setting can be cleared, and a unit is free text.
     if setting == "kind":
         return _parse_kind(reading, value)
+    if setting == "restarts":
+        return _parse_restarts(reading, value)
 
     _check_limit(key, value)
     return value
@@ -278,6 +280,17 @@ def _parse_kind(reading: str, value: str) -> str:
         raise UnknownKeyError(f"{reading}.kind", "did you mean label.kind?")
     raise RejectError(
         f"{reading}.kind={quote_value(value)} is neither counter nor state; leave it empty for a measurement"
+    )
+
+
+def _parse_restarts(reading: str, value: str) -> str:
+    if value.lower() in list(CounterRestarts):
+        return value.lower()
+    if find_closest_name(reading, ["label"], similarity_min=0.8):
+        raise UnknownKeyError(f"{reading}.restarts", "did you mean label.restarts?")
+    raise RejectError(
+        f"{reading}.restarts={quote_value(value)} is neither never (a lifetime total) nor daily; "
+        "leave it empty for a counter that restarts at other times"
     )
 
 
