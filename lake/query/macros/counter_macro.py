@@ -1,37 +1,41 @@
-"""The SQL macro `counter_increase`, which spreads a counter's rise between two readings evenly over that time."""
+"""The SQL macro `counter_increase`, which spreads a counter's rise between two readings evenly over that time.
+
+Its argument `restarts` selects a rule. A rule is a SELECT of spans with `device`, `name`, `ts`, `next_ts`, `rise`,
+`is_fall` and `wraps`. A span is unknown if its `rise` or `next_ts` is NULL. A fall that does not wrap is a reset.
+"""
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
 from __future__ import annotations
 
 from lake.query.macros.counter_rule import correct_glitches
-from lake.query.macros.series_spans import FINITE_NUMBER, select_pieces, select_readings, select_spans
+from lake.query.macros.counter_spans import COUNTER_SPANS
+from lake.query.macros.series_spans import select_pieces
 
 __all__ = ["COUNTER_MACRO"]
 
-# Without the margin for rounding, a fall from 50000.3 to 50000.2 would exceed a tolerance of 0.1.
-_IS_FALL = """
-    CASE WHEN tolerance::DOUBLE = 0 THEN next_value < value
-        WHEN tolerance::DOUBLE > 0 THEN value - next_value > tolerance::DOUBLE + abs(value) * 1e-15
-        ELSE error('tolerance is 0 or more, not ' || coalesce(tolerance::VARCHAR, 'NULL')) END"""
-_WRAPS = """
-    CASE WHEN rollover IS NULL THEN false
-        WHEN rollover::DOUBLE > 0 THEN value - next_value BETWEEN rollover::DOUBLE / 2 AND rollover::DOUBLE
-        ELSE error('rollover is more than 0, not ' || rollover::VARCHAR) END"""
+_GUESSED_SPANS = correct_glitches(COUNTER_SPANS)
+_LIFETIME_SPANS = _GUESSED_SPANS
+_DAILY_SPANS = _GUESSED_SPANS
 
-_READINGS = select_readings(FINITE_NUMBER, "max")
+# DuckDB binds only the CTE that `query_table()` names, so a call neither plans nor runs the other rules.
 _SPANS = f"""
-    SELECT *, CASE WHEN wraps THEN next_value - value + rollover::DOUBLE
-        WHEN is_fall THEN next_value ELSE next_value - value END AS rise
-    FROM (SELECT *, {_IS_FALL} AS is_fall, {_WRAPS} AS wraps FROM ({select_spans(_READINGS)}))"""
+    WITH counter_guessed AS ({_GUESSED_SPANS}),
+        counter_lifetime AS ({_LIFETIME_SPANS}),
+        counter_daily AS ({_DAILY_SPANS})
+    FROM query_table(CASE
+        WHEN restarts IS NULL THEN 'counter_guessed'
+        WHEN restarts::VARCHAR = 'never' THEN 'counter_lifetime'
+        WHEN restarts::VARCHAR = 'daily' THEN 'counter_daily'
+        ELSE error('restarts is ''never'', ''daily'' or NULL, not ' || restarts::VARCHAR) END)"""
 
 COUNTER_MACRO = f"""
     CREATE MACRO counter_increase(
         rows, every, max_gap := NULL, timezone := NULL, tolerance := 0, since := NULL, until := NULL,
-        glitches := true, rollover := NULL
+        glitches := true, rollover := NULL, restarts := NULL
     ) AS TABLE
     SELECT device, name, window_start,
         sum(rise * ((to_us - from_us) / span_us)) AS increase,
         count(*) FILTER (is_fall AND NOT wraps AND to_us = epoch_us(next_ts)) AS resets,
         sum(to_us - from_us) / 1e6 AS covered_s
-    FROM ({select_pieces(correct_glitches(_SPANS))}) WHERE to_us > from_us AND rise IS NOT NULL GROUP BY ALL"""
+    FROM ({select_pieces(_SPANS)}) WHERE to_us > from_us AND rise IS NOT NULL GROUP BY ALL"""

@@ -15,7 +15,18 @@ WINDOW_MACROS = {
     "session": ("rows", "gap", "key", "split"),
     "resample": ("rows", "every", "fill", "max_gap", "timezone", "since", "until"),
     "time_weighted_avg": ("rows", "every", "fill", "max_gap", "timezone", "since", "until"),
-    "counter_increase": ("rows", "every", "max_gap", "timezone", "tolerance", "since", "until", "glitches", "rollover"),
+    "counter_increase": (
+        "rows",
+        "every",
+        "max_gap",
+        "timezone",
+        "tolerance",
+        "since",
+        "until",
+        "glitches",
+        "rollover",
+        "restarts",
+    ),
     "time_in_state": ("rows", "every", "max_gap", "timezone", "since", "until"),
 }
 """The parameters of the table macros whose first argument is a table or a subquery."""

@@ -21,7 +21,7 @@ from lake.query.macros.series_spans import (
 
 __all__ = ["SERIES_COLUMNS", "SERIES_MACROS", "SERIES_VERSION", "uses_series_macros"]
 
-SERIES_VERSION = 2
+SERIES_VERSION = 3
 """Raise this when an existing call can give another result. Jobs then recompute the results that are not frozen."""
 
 SERIES_COLUMNS = {

@@ -1,0 +1,27 @@
+"""The readings and spans of a counter, from which each rule of `counter_increase` starts."""
+
+# ruff: noqa: S608 - the SQL is put together from constants
+
+from __future__ import annotations
+
+from lake.query.macros.series_spans import FINITE_NUMBER, select_readings, select_spans
+
+__all__ = ["COUNTER_READINGS", "COUNTER_SPANS"]
+
+# Without the margin for rounding, a fall from 50000.3 to 50000.2 would exceed a tolerance of 0.1.
+_IS_FALL = """
+    CASE WHEN tolerance::DOUBLE = 0 THEN next_value < value
+        WHEN tolerance::DOUBLE > 0 THEN value - next_value > tolerance::DOUBLE + abs(value) * 1e-15
+        ELSE error('tolerance is 0 or more, not ' || coalesce(tolerance::VARCHAR, 'NULL')) END"""
+_WRAPS = """
+    CASE WHEN rollover IS NULL THEN false
+        WHEN rollover::DOUBLE > 0 THEN value - next_value BETWEEN rollover::DOUBLE / 2 AND rollover::DOUBLE
+        ELSE error('rollover is more than 0, not ' || rollover::VARCHAR) END"""
+
+COUNTER_READINGS = select_readings(FINITE_NUMBER, "max")
+"""A SELECT of `device`, `name`, `ts` and `value`, with one row for each series and time."""
+COUNTER_SPANS = f"""
+    SELECT *, CASE WHEN wraps THEN next_value - value + rollover::DOUBLE
+        WHEN is_fall THEN next_value ELSE next_value - value END AS rise
+    FROM (SELECT *, {_IS_FALL} AS is_fall, {_WRAPS} AS wraps FROM ({select_spans(COUNTER_READINGS)}))"""
+"""The spans of `select_spans()` with `is_fall`, `wraps`, and the `rise` if every other fall is a restart from 0."""
