@@ -14,7 +14,7 @@ from edgewater.errors import quote_value
 from edgewater_server.console.devices.device_history import parse_limit
 from edgewater_server.console.devices.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
-from lake.devices.reading_settings import ReadingKind, get_reading_kind
+from lake.devices.reading_settings import CounterRestarts, ReadingKind, get_counter_restarts, get_reading_kind
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
@@ -115,6 +115,9 @@ class Fleet:
 
     def get_kind(self, device: str, name: str) -> ReadingKind | None:
         return get_reading_kind(self._get_values(device), "", name)
+
+    def get_restarts(self, device: str, name: str) -> CounterRestarts | None:
+        return get_counter_restarts(self._get_values(device), "", name)
 
     def get_limits(self, device: str, name: str) -> tuple[float | None, float | None]:
         """Return the low and the high limit of a device's reading."""

@@ -224,7 +224,8 @@ class _PanelReader:
 
     def _query_use(self, counters: list[_Reading], every: str = "") -> dict[_Reading, dict[str, Any]]:
         width = choose_bar_width(self._end - self._start, every)
-        return query_use(self._snapshot, Series(counters), self._period, width)
+        restarts = {reading: self._fleet.get_restarts(*reading) for reading in counters}
+        return query_use(self._snapshot, Series(counters, restarts=restarts), self._period, width)
 
     def _describe_histories(self, histories: dict[_Reading, dict[str, Any]], data_key: str) -> list[dict[str, Any]]:
         """Label the histories. A kind may be set for all devices, so leave out those that never had the reading."""

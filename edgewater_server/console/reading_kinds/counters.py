@@ -48,7 +48,8 @@ def choose_bar_width(length_s: float, requested: str = "") -> str:
 def query_use(snapshot: InternalSnapshot, series: Series, period: Period, width: str) -> dict[Reading, dict[str, Any]]:
     """Return each counter's `bars`, its `total`, and the time `unknown_s` that the total leaves out.
 
-    A bar has `from`, `to`, `use`, and a `quality`: measured, estimated, partial or unknown.
+    A bar has `from`, `to`, `use`, and a `quality`: measured, estimated, partial or unknown. Rows outside of the
+    time range `needed` cannot change a counter's answer.
     """
     if not series.readings:
         return {}
@@ -111,6 +112,7 @@ def _describe_use(rows: list[dict[str, Any]], windows: Sequence[Window], period:
         "unknown_s": unknown_s,
         "is_estimated": is_estimate(total, period),
         "last_at": last_at,
+        "needed": (period.start_s - 30 * _DAY_S, period.end_s + 30 * _DAY_S),
     }
 
 

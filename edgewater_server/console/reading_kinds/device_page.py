@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from edgewater_server.console.devices.device_history import READINGS_MAX, choose_step, query_last_values, round_range
 from edgewater_server.console.devices.stream_columns import describe_column
-from lake.devices.reading_settings import ReadingKind, get_reading_kind
+from lake.devices.reading_settings import ReadingKind, get_counter_restarts, get_reading_kind
 from lake.internal_snapshot import InternalSnapshot
 
 from .alarm_states import query_alarm_states
@@ -46,7 +46,9 @@ def query_counters_and_states(
     shown = registered[:READINGS_MAX]
 
     def select(stream: str, kind: ReadingKind) -> Series:
-        return Series([(device, item.name) for item in shown if (item.stream, item.kind) == (stream, kind)], stream)
+        names = [item.name for item in shown if (item.stream, item.kind) == (stream, kind)]
+        restarts = {(device, name): get_counter_restarts(registry_values, stream, name) for name in names}
+        return Series(list(restarts), stream, restarts)
 
     counters = []
     states = []

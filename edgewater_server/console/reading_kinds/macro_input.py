@@ -12,12 +12,13 @@ Limits: once raw rows have expired, what happened between a minute's first and l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater_server.alarms.value_sources import select_values
 from edgewater_server.console.devices.local_days import LocalDays
+from lake.devices.reading_settings import CounterRestarts
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
@@ -42,10 +43,11 @@ _STAYS = 'lag("last") OVER stretch = "min" AND "min" = "max" AND "max" = lead("f
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """Some readings, or some columns of `stream`."""
+    """Some readings, or some columns of `stream`. `restarts` has what the registry declares about counters."""
 
     readings: Sequence[Reading]
     stream: str = ""
+    restarts: Mapping[Reading, CounterRestarts | None] = field(default_factory=dict)
 
     def build_filter(self, time: str, start_s: float, end_s: float) -> str:
         """Return the condition for their rows in a time range. The separate lists let the query skip files."""
