@@ -51,7 +51,7 @@ def add_registry_commands(commands: Any) -> None:
         "set a device's name, site, owner, labels, units, kinds of readings or thresholds",
         "  edgewater devices set pump-7 site=north label.kind=pump temperature.unit=°C\n"
         "  edgewater devices set pump-7 name='Pump in hall 2' owner=\n"
-        "  edgewater devices set '*' energy.kind=counter mode.kind=state\n"
+        "  edgewater devices set '*' energy.kind=counter energy.restarts=never mode.kind=state\n"
         "  edgewater devices set 'fridge-* site=north' temperature.high=8\n",
     )
     set_parser.add_argument(
@@ -64,7 +64,7 @@ def add_registry_commands(commands: Any) -> None:
         nargs="+",
         metavar="KEY=VALUE",
         help="name, site, owner, position, expected (no: it may be silent), label.NAME, or READING.unit, .low, .high, "
-        ".kind (counter or state); an empty value removes the key",
+        ".kind (counter or state), .restarts (of a counter: never or daily); an empty value removes the key",
     )
     set_parser.add_argument("--new", action="store_true", help="allow a device that has never sent anything")
 
@@ -242,7 +242,7 @@ def _escape_formula(text: str) -> str:
 
 
 def _import(arguments: argparse.Namespace) -> int:
-    from lake.devices.registry import get_existing_labels, read_registry
+    from lake.devices.registry import NotACounterError, get_existing_labels, read_registry
 
     path: Path = arguments.file
     lines = _read_rows(path)
@@ -259,7 +259,10 @@ def _import(arguments: argparse.Namespace) -> int:
             _check_values(positions[device], device, values, labels)
 
         changed = {device: values for device, values in changes.items() if values}
-        _change_and_warn(arguments.dir, lake, changed)
+        try:
+            _change_and_warn(arguments.dir, lake, changed)
+        except NotACounterError as error:
+            raise RejectError(f"{positions[error.device]}{error}. Nothing was imported") from None
     print(f"{len(changed):,} of {count_of(len(lines), 'device')} changed")
     return 0
 

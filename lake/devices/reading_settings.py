@@ -17,6 +17,7 @@ __all__ = [
     "get_reading_setting",
     "list_registry_names",
     "list_setting_keys",
+    "names_a_counter",
 ]
 
 
@@ -70,3 +71,12 @@ def get_counter_restarts(values: Mapping[str, str], stream: str, reading: str) -
 
     restarts = get_reading_setting(values, stream, reading, "restarts")
     return CounterRestarts(restarts) if restarts in list(CounterRestarts) else None
+
+
+def names_a_counter(values: Mapping[str, str], name: str) -> bool:
+    """Return True if a setting under the registry's `name`, such as `kwh` or `meter.kwh`, applies to some counter."""
+    stream, _, column = name.partition(".")
+    kind = get_reading_kind(values, stream, column) if column else get_reading_kind(values, "", name)
+    if kind == ReadingKind.COUNTER:
+        return True
+    return any(key.endswith(f".{name}.kind") and value == ReadingKind.COUNTER for key, value in values.items())

@@ -29,7 +29,7 @@ from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
 from lake.devices.inheritance import inherit_values
-from lake.devices.reading_settings import CounterRestarts, ReadingKind
+from lake.devices.reading_settings import CounterRestarts, ReadingKind, names_a_counter
 from lake.devices.registry_tables import (
     ALL_DEVICES,
     DEVICE_FIELDS,
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ALL_DEVICES",
     "DEVICE_FIELDS",
+    "NotACounterError",
     "RegistryEntry",
     "UnknownKeyError",
     "get_existing_labels",
@@ -70,6 +71,17 @@ class UnknownKeyError(RejectError):
     def __init__(self, key: str, advice: str) -> None:
         super().__init__(f"there is no {key}; {advice}")
         self.advice = advice
+
+
+class NotACounterError(RejectError):
+    """A change says when a reading of `device` restarts, but that reading is no counter."""
+
+    def __init__(self, device: str, reading: str) -> None:
+        super().__init__(
+            f"{reading}.restarts is only for counters, and {quote_value(reading)} is none; "
+            f"check its name, or also set {reading}.kind=counter"
+        )
+        self.device = device
 
 
 @dataclass(slots=True)
@@ -190,13 +202,15 @@ def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str]
 def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:
     """Set values (device -> key -> value) in one transaction. An empty value clears its key.
 
-    Raise RejectError for an unknown key or an invalid value.
+    Raise RejectError for an unknown key or an invalid value, and NotACounterError for `restarts` without a counter.
     """
-    existing_labels = get_existing_labels(lake.snapshot())
+    snapshot = lake.snapshot()
+    existing_labels = get_existing_labels(snapshot)
     rows = _ChangeRows(now)
     for device, values in changes.items():
         for key, text in values.items():
             rows.add(device, key, parse_value(device, key, text, existing_labels))
+    _check_restarts(snapshot, rows.by_reading)
 
     label_count = len(rows.labels.keys() | existing_labels)
     if label_count > LABELS_MAX:
@@ -206,13 +220,34 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         lake.write(appends)
 
 
+def _check_restarts(snapshot: InternalSnapshot, changes: Mapping[tuple[str, str], Mapping[str, str]]) -> None:
+    """Raise NotACounterError if `changes` ((device, reading) -> setting -> value) declare restarts to no effect."""
+    declared = [key for key, settings in changes.items() if settings.get("restarts")]
+    if not declared:
+        return
+
+    entries = defaultdict(RegistryEntry, read_registry(snapshot))
+    for (device, reading), settings in changes.items():
+        if settings.get("kind"):
+            entries[device].values[f"{reading}.kind"] = settings["kind"]
+        elif "kind" in settings:
+            entries[device].values.pop(f"{reading}.kind", None)
+
+    get_values = make_metadata_lookup(entries)
+    for device, reading in declared:
+        affected = entries if device == ALL_DEVICES else [device]
+        if not any(names_a_counter(get_values(name), reading) for name in affected):
+            raise NotACounterError(device, reading)
+
+
 class _ChangeRows:
     """The partial rows of one change: one for each device, and one for each of its readings."""
 
     def __init__(self, changed_at: datetime) -> None:
         self._changed_at = changed_at
         self._by_device = defaultdict[str, dict[str, str]](dict)
-        self._by_reading = defaultdict[tuple[str, str], dict[str, str]](dict)
+        self.by_reading = defaultdict[tuple[str, str], dict[str, str]](dict)
+        """The changed settings, by device and reading."""
         self.labels: dict[str, None] = {}
         """The labels that the change sets, in the order of their columns."""
 
@@ -225,7 +260,7 @@ class _ChangeRows:
             self._by_device[device][f"label_{label}"] = value
         else:
             reading, _, setting = key.rpartition(".")
-            self._by_reading[device, reading][setting] = value
+            self.by_reading[device, reading][setting] = value
 
     def build_tables(self) -> dict[str, pa.Table]:
         """Return the rows to append, by table."""
@@ -234,7 +269,7 @@ class _ChangeRows:
         ]
         limit_rows = [
             {"device": device, "reading": reading, "changed_at": self._changed_at, **values}
-            for (device, reading), values in self._by_reading.items()
+            for (device, reading), values in self.by_reading.items()
         ]
 
         tables = {}
@@ -317,8 +352,17 @@ def _parse_expected(device: str, value: str) -> str:
 def _suggest_key(key: str, labels: Iterable[str]) -> str:
     if key == "kind":
         return "write label.kind for the kind of a device, or READING.kind for that of a reading: energy.kind=counter"
+    if key == "restarts":
+        return "write READING.restarts for a counter: energy.restarts=never"
+
+    reading, _, setting = key.rpartition(".")
+    if reading and reading != "label" and find_closest_name(setting, ["restarts", "resets"], similarity_min=0.8):
+        return f"did you mean {reading}.restarts?"
 
     keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
     if closest := find_closest_name(key, keys, similarity_min=0.6):
         return f"did you mean {closest}?"
-    return f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, kind, low or high: temperature.unit=°C"
+    return (
+        f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, kind, restarts, low or high: "
+        "temperature.unit=°C"
+    )

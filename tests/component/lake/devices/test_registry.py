@@ -13,7 +13,7 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from lake.commits import open_commits
-from lake.devices.reading_settings import get_reading_kind
+from lake.devices.reading_settings import get_counter_restarts, get_reading_kind
 from lake.devices.registry import make_metadata_lookup, read_registry
 from lake.devices.registry_tables import LIMITS, limits_schema
 from tests.support.data.lake_rows import readings
@@ -77,6 +77,14 @@ def test_set_values_appear_in_the_sql_views(place: Path, devices: Callable[..., 
         (("pump-7", "temperature.high=nan"), "temperature.high='nan' is not a number"),
         (("pump-7", "expected=never"), "expected='never' is neither yes nor no"),
         (("pump-7", "energy.kind=meter"), "energy.kind='meter' is neither counter nor state"),
+        (
+            ("pump-7", "energy.restarts=weekly"),
+            "energy.restarts='weekly' is neither never (a lifetime total) nor daily",
+        ),
+        (("pump-7", "energy.restarts=never"), "'energy' is none; check its name, or also set energy.kind=counter"),
+        (("*", "mode.kind=state", "mode.restarts=daily"), "mode.restarts is only for counters"),
+        (("pump-7", "energy.reset=daily"), "there is no energy.reset; did you mean energy.restarts?"),
+        (("pump-7", "restarts=never"), "write READING.restarts"),
         (("pump-7", "north"), "write KEY=VALUE"),
     ],
 )
@@ -111,6 +119,66 @@ def test_kinds_can_be_set_in_a_registry_that_is_also_written_without_the_column(
     assert get_reading_kind(get_values("MAR-7"), "", "temperature") is None
 
 
+class TestRestarts:
+    @staticmethod
+    def read_restarts(place, device, stream="", reading="power"):
+        with open_commits(place) as commits:
+            values = make_metadata_lookup(read_registry(commits.snapshot()))(device)
+        return get_counter_restarts(values, stream, reading)
+
+    def test_device_overrides_the_default_until_its_own_value_is_cleared(self, place, devices) -> None:
+        assert devices("set", "*", "power.kind=counter", "power.restarts=Never")[0] == 0
+        assert devices("set", "MAR-7", "power.restarts=daily")[0] == 0
+        assert [self.read_restarts(place, name) for name in ("pump-7", "MAR-7")] == ["never", "daily"]
+
+        assert devices("set", "MAR-7", "power.restarts=")[0] == 0
+        assert self.read_restarts(place, "MAR-7") == "never"
+
+    def test_default_applies_only_to_the_devices_on_which_the_reading_is_a_counter(self, place, devices) -> None:
+        devices("set", "MAR-7", "power.kind=counter")
+        assert devices("set", "*", "power.restarts=never")[0] == 0
+        assert [self.read_restarts(place, name) for name in ("pump-7", "MAR-7")] == [None, "never"]
+
+        assert devices("set", "pump-7", "power.restarts=daily")[0] == 1
+        assert devices("set", "MAR-7", "power.kind=", "power.restarts=daily")[0] == 1
+        assert self.read_restarts(place, "MAR-7") == "never"
+
+    @pytest.mark.parametrize(("kind_name", "restarts_name"), [("kwh", "meter.kwh"), ("meter.kwh", "kwh")])
+    def test_column_is_declared_with_or_without_its_stream(self, place, devices, kind_name, restarts_name) -> None:
+        assert devices("set", "MAR-7", f"{kind_name}.kind=counter", f"{restarts_name}.restarts=daily")[0] == 0
+        assert self.read_restarts(place, "MAR-7", "meter", "kwh") == "daily"
+        assert self.read_restarts(place, "MAR-7", "other", "kwh") is None
+
+    def test_label_of_that_name_stays_a_label(self, place, devices) -> None:
+        assert devices("set", "MAR-7", "label.restarts=weekly")[0] == 0
+        with lake.open(place) as here:
+            rows = here.query("SELECT label.restarts FROM devices WHERE device = 'MAR-7'").dicts()
+        assert rows == [{"restarts": "weekly"}]
+
+    def test_registry_can_also_be_written_without_the_column(self, place, devices) -> None:
+        def append_without_restarts(unit: str) -> None:
+            schema = pa.schema(column for column in limits_schema() if column.name != "restarts")
+            row = {"device": "MAR-7", "reading": "power", "changed_at": datetime.now(UTC), "kind": "counter"}
+            with open_commits(place) as commits:
+                commits.write({LIMITS: pa.Table.from_pylist([row | {"unit": unit}], schema)})
+
+        append_without_restarts("Wh")
+        assert self.read_restarts(place, "MAR-7") is None
+        assert devices("set", "MAR-7", "power.restarts=daily")[0] == 0
+        append_without_restarts("kWh")
+
+        with lake.open(place) as here:
+            assert here.query(f"SELECT unit, restarts FROM {LIMITS}").dicts() == [{"unit": "kWh", "restarts": "daily"}]
+
+    def test_declaration_is_exported_and_imported(self, place, devices, tmp_path) -> None:
+        file = tmp_path / "devices.csv"
+        devices("set", "MAR-7", "power.kind=counter", "power.restarts=never")
+        devices("export", file)
+        file.write_bytes(file.read_bytes().replace(b"never", b"Daily"))
+        assert devices("import", file)[0] == 0
+        assert devices("show", "MAR-7")[1] == "power.kind=counter\npower.restarts=daily\n"
+
+
 class TestSpreadsheets:
     @pytest.mark.parametrize(
         ("column", "cell", "why"),
@@ -118,6 +186,7 @@ class TestSpreadsheets:
             ("power.high", "n/a", "devices.csv:3: power.high='n/a' is not a number. Nothing was imported"),
             ("expected", "maybe", "devices.csv:3: expected='maybe' is neither"),
             ("power.kind", "meter", "devices.csv:3: power.kind='meter' is neither"),
+            ("power.restarts", "never", "devices.csv:3: power.restarts is only for counters"),
             ("kind", "pump", "the column 'kind' is unknown, so nothing was imported; write label.kind"),
         ],
     )
