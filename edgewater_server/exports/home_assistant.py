@@ -24,6 +24,7 @@ from edgewater_server.alarms.delivery.outbox import NotificationOutbox
 from edgewater_server.alarms.incremental_reader import IncrementalReader
 from edgewater_server.status.device_stats import PresenceList
 from lake.devices.expectation import is_retired
+from lake.devices.reading_settings import CounterRestarts, get_counter_restarts
 from lake.devices.selector import Selector
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
@@ -171,14 +172,23 @@ class HomeAssistantPublisher:
             "device": {"identifiers": [f"edgewater_{device}"], "name": details.get("name", device)},
             "unit_of_measurement": unit,
             "device_class": device_class,
-            # Home Assistant accepts energy only as a total.
-            "state_class": "total_increasing" if device_class == "energy" else "measurement",
+            "state_class": _choose_state_class(device_class, get_counter_restarts(details, "", reading)),
             "origin": {"name": "Edgewater"},
         }
         return {key: value for key, value in config.items() if value}
 
     def _get_topic(self, *names: str) -> str:
         return f"{self._prefix}/sensor/{_make_id(*names)}"
+
+
+def _choose_state_class(device_class: str | None, restarts: CounterRestarts | None) -> str:
+    # After a stray zero, "total_increasing" counts the whole total again, while "total" adds up the differences.
+    if restarts == CounterRestarts.NEVER:
+        return "total"
+    # Home Assistant accepts energy only as a total.
+    if restarts == CounterRestarts.DAILY or device_class == "energy":
+        return "total_increasing"
+    return "measurement"
 
 
 def _make_id(*names: str) -> str:

@@ -38,6 +38,11 @@ class Home:
         self._publisher = HomeAssistantPublisher(ALL, "home", at, self._clock)
         self._retained = {}
         self.expected = {}
+        self.settings = {}
+
+    def _get_details(self, device: str) -> dict[str, str]:
+        details = {"x.unit": self._units[device], "expected": self.expected.get(device, "yes")}
+        return details | self.settings.get(device, {})
 
     def publish(self, after_s=PUBLISH_INTERVAL_S, alarmed=(), **states: str) -> dict[str, str]:
         """Run the publisher with these devices in the bridge's list, and return each sensor's availability."""
@@ -45,7 +50,7 @@ class Home:
         devices = [{"device": name, "silent": to == "silent", "ended": to == "ended"} for name, to in states.items()]
         self._publisher.enqueue_updates(
             self._snapshot,
-            lambda device: {"x.unit": self._units[device], "expected": self.expected.get(device, "yes")},
+            self._get_details,
             self._outbox,
             read_utc(self._clock),
             presence={"devices": devices},
@@ -103,3 +108,13 @@ def test_device_class_is_set_only_where_the_unit_tells_it(tmp_path) -> None:
         "meter": ("energy", "total_increasing"),
         "tank": (None, "measurement"),
     }
+
+
+def test_state_class_follows_the_declaration_of_a_counter(tmp_path) -> None:
+    home = Home(tmp_path, grid="kWh", water="m³", rain="mm")
+    for device, restarts in {"grid": "never", "water": "never", "rain": "daily"}.items():
+        home.settings[device] = {"x.kind": "counter", "x.restarts": restarts}
+    home.publish()
+
+    state_classes = {name: config["state_class"] for name, config in home.configs().items()}
+    assert state_classes == {"grid": "total", "water": "total", "rain": "total_increasing"}
