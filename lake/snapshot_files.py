@@ -82,6 +82,7 @@ class ChangeTracking:
     positions: Mapping[tuple[str, int], PositionState] = field(default_factory=dict)
     merges: bool = False
     deletions: Journal = field(default_factory=Journal)
+    history_id: object = field(default_factory=object)
 
 
 class SnapshotFiles:
@@ -229,6 +230,11 @@ class SnapshotFiles:
     def journal(self) -> Journal:
         """The changes to each table. It may include transactions that the snapshot does not have yet."""
         return self._tracking.journal
+
+    @property
+    def history_id(self) -> object:
+        """Equal for two snapshots only if the journal of the later one is known to continue that of the earlier."""
+        return self._tracking.history_id
 
     @property
     def deletions(self) -> Journal:

@@ -41,6 +41,8 @@ class SnapshotReader:
         self._newest_files: dict[str, TableVersionCache] = {}
         self._expected_offsets: Mapping[int, float] = {}
         self._latest: _LatestTables | None = None
+        self._followed_state: LogState | None = None
+        self._history_id = object()
 
     def snapshot(
         self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
@@ -57,13 +59,24 @@ class SnapshotReader:
             visible = self._uncommitted.get_store().select_visible(uncommitted, log_state) if uncommitted else []
             merges = merged and held and at is None
             tracking = ChangeTracking(
-                log_state.journal.copy(), dict(log_state.chains), merges, log_state.deletions.copy()
+                log_state.journal.copy(),
+                dict(log_state.chains),
+                merges,
+                log_state.deletions.copy(),
+                self._identify_history(log_state),
             )
             return InternalSnapshot(
                 self._storage, transaction, tables, self._newest_files, visible, tracking, planner=SnapshotPlanner()
             )
 
         return (self._coordinator.poll_state if at is None else self._coordinator.read_state)(read_state)
+
+    def _identify_history(self, log_state: LogState) -> object:
+        # A state that was loaded from a checkpoint replaces the earlier one, and need not follow from it.
+        if log_state is not self._followed_state:
+            self._followed_state = log_state
+            self._history_id = object()
+        return self._history_id
 
     def _resolve(
         self, log_state: LogState, target: int | datetime | None, now_us: int

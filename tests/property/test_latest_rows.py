@@ -6,6 +6,7 @@ import math
 import random
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pyarrow as pa
 import pytest
@@ -122,7 +123,7 @@ def test_latest_rows_equal_the_view_after_each_change(rounds: int, seed: int, tm
             choices.shuffle(changes)
 
 
-def test_new_uncommitted_rows_need_no_query(seed: int, tmp_path: Path, monkeypatch) -> None:
+def test_uncommitted_rows_and_small_commits_need_no_query(seed: int, tmp_path: Path, monkeypatch) -> None:
     choices = random.Random(seed)
     with lake.open(tmp_path, create=True) as opened, open_commits(tmp_path) as worker:
         opened.commit(make_rows(choices, DAY_S))
@@ -131,3 +132,18 @@ def test_new_uncommitted_rows_need_no_query(seed: int, tmp_path: Path, monkeypat
         monkeypatch.delattr(latest_rows, "run_query")
         expose(worker, 0, make_rows(choices, DAY_S))
         compare_with_sql(worker, DEVICES, NAMES)
+        for _ in range(3):
+            opened.commit(make_rows(choices, DAY_S))
+            compare_with_sql(worker, DEVICES, NAMES)
+
+
+def test_large_commit_is_left_to_the_query(seed: int, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(latest_rows, "_ADDED_FILE_ROWS_MAX", 599)
+    queries = Mock(wraps=run_query)
+    monkeypatch.setattr(latest_rows, "run_query", queries)
+    choices = random.Random(seed)
+    with open_commits(tmp_path, create=True) as commits:
+        for _ in range(2):
+            commits.write(make_rows(choices, DAY_S))
+            compare_with_sql(commits, DEVICES, NAMES)
+    assert queries.call_count == 2 * len(VALUES)

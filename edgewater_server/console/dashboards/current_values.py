@@ -14,6 +14,7 @@ from edgewater_server.console.devices.device_history import finite_or_none
 from edgewater_server.console.sql.query_api import MEMORY_BYTES
 from lake.derived.hours import HOURS_INPUTS, select_hours
 from lake.internal_snapshot import InternalSnapshot
+from lake.query.caches.period_cache import NeededRows, query_if_period_changed
 from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits
 from lake.query.result import Result
@@ -75,18 +76,25 @@ class CurrentValues:
 
     def fetch_expired(self, devices: Collection[str], names: Collection[str], start_s: int) -> None:
         """After `fetch()`, query which readings had numbers since `start_s` of which only aggregates are left."""
-        if start_s >= self._snapshot.progress.read_retention(READINGS).cutoff / 1e6:
+        cutoff_s = self._snapshot.progress.read_retention(READINGS).cutoff / 1e6
+        if start_s >= cutoff_s:
             return
         missing = set(product(devices, names)) - self._numbers.keys()
         if not missing:
             return
 
-        sql = f"""SELECT DISTINCT device, name FROM ({select_hours(self._snapshot)})
-            WHERE device IN ? AND name IN ? AND hour > ? AND "count" > 0"""  # noqa: S608 - the view's own SQL
         missing_devices = sorted({device for device, _ in missing})
-        parameters = [missing_devices, sorted(names), datetime.fromtimestamp(start_s - 3600, UTC)]
-        rows = self._snapshot.query_with([], sql, HOURS_INPUTS, LIMITS, parameters).dicts()
-        self._expired = missing.intersection((row["device"], row["name"]) for row in rows)
+
+        def query() -> set[_Reading]:
+            sql = f"""SELECT DISTINCT device, name FROM ({select_hours(self._snapshot)})
+                WHERE device IN ? AND name IN ? AND hour > ? AND hour < ? AND "count" > 0"""  # noqa: S608 - the view's SQL
+            times = [datetime.fromtimestamp(at_s, UTC) for at_s in (start_s - 3600, cutoff_s)]
+            rows = self._snapshot.query_with([], sql, HOURS_INPUTS, LIMITS, [missing_devices, sorted(names), *times])
+            return {(row["device"], row["name"]) for row in rows.dicts()}
+
+        # A range that moves with the clock has the same hours for a while.
+        needed = NeededRows(HOURS_INPUTS, tuple(missing_devices), start_s // 3600 * 3600, cutoff_s)
+        self._expired = missing & query_if_period_changed(self._snapshot, ("expired", frozenset(names)), needed, query)
 
     def fetch_earlier_alarms(self, start_s: int, end_s: int) -> None:
         """Query which readings had an alarm in a time range."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
@@ -18,7 +18,7 @@ from .document import ChartPanel, Panel, SqlPanel, StatePanel, TotalPanel
 from .errors import describe_panel_error
 from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
-__all__ = ["answer_in_groups"]
+__all__ = ["answer_in_groups", "find_chart_of"]
 
 WAIT_S = 0.5
 _GROUP_KEYS = ("from", "to", "step", "at", "refresh_s")
@@ -71,11 +71,21 @@ def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> d
                 groups["sql", index].append(index)
             case ChartPanel() if counters_and_states.intersection(panel.readings):
                 groups["history", index].append(index)  # It has slower queries of its own.
+            case TotalPanel() if panel.reading in counters_and_states and (chart := find_chart_of(panel, panels)):
+                groups["history", panels.index(chart)].append(index)
             case ChartPanel() | StatePanel() | TotalPanel():
                 groups["history", type(panel)].append(index)
             case _:
                 groups[CURRENT_LANE, None].append(index)
     return groups
+
+
+def find_chart_of(total: TotalPanel, panels: Sequence[Panel]) -> ChartPanel | None:
+    """Return the first chart of the total's reading. The total shares the query of its bars."""
+    for panel in panels:
+        if isinstance(panel, ChartPanel) and total.reading in panel.readings:
+            return panel
+    return None
 
 
 def _get_panel_result(task: asyncio.Future[Answer], position: int, *, is_limited: bool) -> Answer:

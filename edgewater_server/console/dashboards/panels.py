@@ -1,7 +1,8 @@
 """Compute the data of all panels of a dashboard from one snapshot, for one time range and one selection of devices.
 
-All lines share their queries, and so do all current values. A panel whose query fails gets an `error`, and the others
-are not affected. A panel that has no room for all its devices shows the most urgent ones (see `urgency.py`).
+All lines share their queries, and so do all current values, and a counter's bars and total. The answers about a range
+that has ended are kept (see `histories.py`). A panel whose query fails gets an `error`, and the others are not
+affected. A panel that has no room for all its devices shows the most urgent ones (see `urgency.py`).
 
 Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list `View.rows` values or
 ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S. Of that,
@@ -13,19 +14,22 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
-from edgewater_server.alarms.table import remove_start_time
+from edgewater.protocol.streams import MINUTES, READINGS_TEXT
+from edgewater_server.alarms.table import ALARMS, remove_start_time
 from edgewater_server.console.devices.device_history import choose_step, explain_expired_range, query_lines, round_range
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
-from edgewater_server.console.reading_kinds.counters import choose_bar_width, query_use
-from edgewater_server.console.reading_kinds.macro_input import Series
+from edgewater_server.console.reading_kinds.counters import choose_bar_width
+from edgewater_server.console.reading_kinds.macro_input import CONTEXT_S, Series
 from edgewater_server.console.reading_kinds.periods import Period
 from edgewater_server.console.reading_kinds.states import query_states
 from edgewater_server.console.sql.query_api import BATCH_ROWS, MEMORY_BYTES, preview_result
 from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
+from lake.expired_rows import find_complete_from_s, find_hours_complete_from_s
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.attempts import count_lost_s
 from lake.query.confined.client import check_tree_size
@@ -39,7 +43,9 @@ from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, TotalPanel, ValuePanel
 from .errors import describe_panel_error
 from .fleet import Fleet
-from .timelines import STEP_MIN_S, query_timelines
+from .groups import find_chart_of
+from .histories import NUMBER_TABLES, STATE_TABLES, Histories
+from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
 
@@ -102,6 +108,8 @@ class _PanelReader:
         self._view = view
         self._start, self._end = start, end
         self._period = Period.until_now(start, end, now_s)
+        self._histories = Histories(self._snapshot, self._period)
+        self._panels: Sequence[Panel] = ()
         self._devices: dict[Selector, list[str]] = {}
         self._current = CurrentValues(snapshot, fleet)
         self._candidates: dict[ChartPanel, list[Candidate]] = {}
@@ -111,6 +119,7 @@ class _PanelReader:
 
     def prefetch(self, panels: Sequence[Panel]) -> None:
         """Run the queries that several panels share."""
+        self._panels = panels
         self._sql_left_s -= SQL_RESERVED_S * sum(isinstance(panel, SqlPanel) for panel in panels)
         readers = [panel for panel in panels if isinstance(panel, ChartPanel | ValuePanel)]
         need_latest = [panel for panel in readers if self._needs_latest(panel)]
@@ -186,7 +195,11 @@ class _PanelReader:
             devices = sorted({device for device, _ in readings})
             names = sorted({name for _, name in readings})
             device_range = devices, self._start, self._end
-            self.step, self._lines = query_lines(self._snapshot, device_range, self.step, names, only=readings)
+            query = partial(query_lines, self._snapshot, device_range, self.step, names, only=readings)
+            # Where hours outlast the minutes, the step is at least an hour.
+            has_older_hours = find_hours_complete_from_s(self._snapshot) < find_complete_from_s(self._snapshot, MINUTES)
+            key = "lines", frozenset(readings), self.step, has_older_hours
+            self.step, self._lines = self._histories.reuse(key, query, NUMBER_TABLES, devices, lookback_s=0)
 
     def _list_candidates(self, panel: ChartPanel) -> list[Candidate]:
         """Return the readings that may have a line. Of too many, return those with a number since the range began."""
@@ -212,20 +225,29 @@ class _PanelReader:
             uses = self._query_use(counters, panel.every or "")
             result["counters"] = self._describe_histories(uses, "last_at")
         if states := self._choose_lines(panel, ReadingKind.STATE):
-            histories = query_states(self._snapshot, Series(states), self._period, self.step)
+            histories = self._query_states(states, self.step)
             self._add_alarm_states(histories)
             result["states"] = self._describe_histories(histories, "durations")
         return result
 
+    def _query_states(self, readings: list[_Reading], step: int) -> dict[_Reading, dict[str, Any]]:
+        query = partial(query_states, self._snapshot, Series(readings), self._period, step)
+        devices = [device for device, _ in readings]
+        return self._histories.reuse(("states", tuple(readings), step), query, STATE_TABLES, devices, CONTEXT_S)
+
     def _add_alarm_states(self, items: dict[_Reading, dict[str, Any]]) -> None:
-        states = query_alarm_states(self._snapshot, list(items), self._period)
+        query = partial(query_alarm_states, self._snapshot, list(items), self._period)
+        key = "alarm states", frozenset(items), self._snapshot.versions.get(ALARMS)
+        devices = [device for device, _ in items]
+        # An alarm that was open in the range may have begun at any time.
+        states = self._histories.reuse(key, query, (READINGS_TEXT,), devices, lookback_s=self._start)
         for reading, item in items.items():
             item["alarm_states"] = sorted(states[reading])
 
     def _query_use(self, counters: list[_Reading], every: str = "") -> dict[_Reading, dict[str, Any]]:
         width = choose_bar_width(self._end - self._start, every)
         restarts = {reading: self._fleet.get_restarts(*reading) for reading in counters}
-        return query_use(self._snapshot, Series(counters, restarts=restarts), self._period, width)
+        return self._histories.query_use(restarts, width)
 
     def _describe_histories(self, histories: dict[_Reading, dict[str, Any]], data_key: str) -> list[dict[str, Any]]:
         """Label the histories. A kind may be set for all devices, so leave out those that never had the reading."""
@@ -238,11 +260,20 @@ class _PanelReader:
 
     def _read_totals(self, panel: TotalPanel) -> dict[str, Any]:
         result = self._read_values(panel)
-        uses = self._query_use([(item["device"], panel.reading) for item in result["values"]])
+        counters = [(item["device"], panel.reading) for item in result["values"]]
+        uses = self._query_use(counters, self._find_bar_period(panel, counters))
         for item in result["values"]:
             use = uses[item["device"], panel.reading]
             item["use"] = {key: use[key] for key in ("total", "unknown_s", "is_estimated")}
         return result
+
+    def _find_bar_period(self, panel: TotalPanel, counters: list[_Reading]) -> str:
+        """Return the `every` of the chart that has the bars of these counters, so that its query gives their totals."""
+        chart = find_chart_of(panel, self._panels)
+        has_bars = any(self._fleet.get_kind(*reading) == ReadingKind.COUNTER for reading in counters)
+        if chart is not None and has_bars:
+            return chart.every or ""
+        return ""
 
     def _read_values(self, panel: ValuePanel) -> dict[str, Any]:
         named = self._get_selector(panel).devices
@@ -270,7 +301,7 @@ class _PanelReader:
         held_step = max(self.step, choose_step(self._end - self._start, points))
 
         held = [reading for reading in items if self._fleet.get_kind(*reading) == ReadingKind.STATE]
-        for reading, history in query_states(self._snapshot, Series(held), self._period, held_step).items():
+        for reading, history in self._query_states(held, held_step).items():
             items[reading]["history"] = history
 
         sampled = [item for item in result["values"] if "history" not in item]
@@ -278,7 +309,9 @@ class _PanelReader:
         step = max(held_step, STEP_MIN_S)
         if devices:
             device_range = devices, self._start, self._end
-            timelines = query_timelines(self._snapshot, device_range, step, panel.reading, LIMITS)
+            query = partial(query_timelines, self._snapshot, device_range, step, panel.reading, LIMITS)
+            key = "timelines", panel.reading, step
+            timelines = self._histories.reuse(key, query, STATE_TABLES, devices, LOOKBACK_S)
             for item in sampled:
                 item["timeline"] = timelines.get(item["device"], [])
         return {**result, "step": step}

@@ -17,7 +17,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.raw_rows import raw_rows_source
 
-__all__ = ["STEP_MIN_S", "query_timelines"]
+__all__ = ["LOOKBACK_S", "STEP_MIN_S", "query_timelines"]
 
 STEP_MIN_S = 60
 LOOKBACK_S = 86_400

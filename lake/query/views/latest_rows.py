@@ -1,7 +1,8 @@
-"""Compute rows of the view `latest` for a caller that polls, with one query for each commit.
+"""Compute rows of the view `latest` for a caller that polls, without a query while live rows are added.
 
-SQL finds the candidates in the data files, and its result is cached. The uncommitted rows are then merged in here, by
-the rules of `latest_view.py`. tests/property/test_latest_rows.py checks that both give the same answer.
+SQL finds the candidates in the data files, and its result is cached. Small new files and the uncommitted rows are then
+merged in here, by the rules of `latest_view.py`. tests/property/test_latest_rows.py checks that both give the same
+answer.
 """
 
 from __future__ import annotations
@@ -10,10 +11,13 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyarrow.fs import FileSystem
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from lake.internal_snapshot import InternalSnapshot
@@ -21,9 +25,12 @@ from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits, run_query
 from lake.query.views.future_rows import AHEAD_US
 from lake.query.views.latest_view import build_candidates
+from lake.stores.retries import read_parquet
 
 __all__ = ["LatestRow", "LatestRows", "read_latest_rows"]
 
+_ADDED_FILES_MAX = 8
+_ADDED_FILE_ROWS_MAX = 50_000
 _INFINITE_US = (1 << 63) - 1
 _AHEAD = pa.scalar(AHEAD_US, pa.duration("us"))
 
@@ -109,11 +116,24 @@ def _read_candidates(
         relations, select = build_candidates(snapshot, table, files)
         committed = [replace(relation, rows=None) for relation in relations]
         sql = f"FROM ({select}) WHERE value IS NOT NULL AND device IN ? AND name IN ?"
-        return run_query(committed, sql, [devices, names], limits, is_checked=True).arrow()
+        return run_query(committed, sql, [devices, names], limits, is_checked=True).arrow().select(_COLUMNS)
+
+    def add_files(earlier: pa.Table, added: set[str]) -> pa.Table | None:
+        if len(added) > _ADDED_FILES_MAX:
+            return None
+        filesystem = snapshot.relation_with_files(table, None).filesystem
+        parts = [earlier]
+        for file in added:
+            rows = read_parquet(file, partial(_read_small_file, file, filesystem))
+            if rows is None:
+                return None
+            parts.append(_preselect(rows.cast(earlier.schema), devices, names))
+        return _preselect(pa.concat_tables(parts), devices, names).combine_chunks()
 
     parts = []
     if files:
-        parts.append(query_if_changed(("latest", table, tuple(devices), tuple(names)), files, query_files))
+        key = "latest", table, tuple(devices), tuple(names)
+        parts.append(query_if_changed(key, files, query_files, add_files))
     if (uncommitted := snapshot.uncommitted_rows(table)) is not None:
         parts.append(_preselect(uncommitted.select(_COLUMNS), devices, names))
 
@@ -125,6 +145,15 @@ def _read_candidates(
             if rival is None or _is_later(row, rival):
                 candidates[reading][is_ahead] = row
     return candidates
+
+
+def _read_small_file(file: str, filesystem: FileSystem | None) -> pa.Table | None:
+    """Return the rows of a data file, or None if it is large or an earlier release wrote it without some columns."""
+    location = file if filesystem is None else file.partition("://")[2]
+    with pq.ParquetFile(location, filesystem=filesystem) as parquet:
+        if parquet.metadata.num_rows > _ADDED_FILE_ROWS_MAX or not set(_COLUMNS) <= set(parquet.schema_arrow.names):
+            return None
+        return parquet.read(_COLUMNS, use_threads=False).select(_COLUMNS)
 
 
 def _preselect(rows: pa.Table, devices: list[str], names: list[str]) -> pa.Table:
