@@ -3,7 +3,7 @@
 A year of a fast sensor has too many rows for a macro, and they may have expired. So numbers come from `readings_1m`:
 the first and the last of each minute. Raw rows are added for the minutes that these two do not describe, such as one
 with a restart. While a counter only rises or a state stays the same, most minutes are skipped too. The month around
-the range only provides context, for which a counter needs two numbers an hour, and a state only its last report.
+the range only provides context, for which a state needs only its last report. For counters, see `counter_input.py`.
 
 Limits: once raw rows have expired, what happened between a minute's first and last number is not seen.
 """
@@ -17,27 +17,32 @@ from dataclasses import dataclass, field
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater_server.alarms.value_sources import select_values
-from edgewater_server.console.devices.local_days import LocalDays
 from lake.devices.reading_settings import CounterRestarts
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
 from .periods import Period, format_time
 
-__all__ = ["Reading", "Series", "select_counter_rows", "select_state_rows"]
+__all__ = [
+    "CONTEXT_S",
+    "Reading",
+    "Series",
+    "round_down",
+    "select_counter_columns",
+    "select_minutes",
+    "select_numbers",
+    "select_partials",
+    "select_state_rows",
+]
 
 Reading = tuple[str, str]
 """A device and the name of one of its readings or columns."""
 
-_CONTEXT_S = 30 * 86_400
+CONTEXT_S = 30 * 86_400
 """How far the macros look beyond a period."""
-_DETAIL_S = 86_400
-"""How far beyond a period a counter keeps its detail, so that a fall at the edge is judged like any other."""
 _MINUTES = "readings_1m"
 _ORDER = ("ts", "epoch", "seq", "row")
 _POSITION = 'ts, epoch, seq, "row"'
-_ONLY_RISES = """lag("max") OVER stretch <= "first" AND "first" = "min"
-    AND "max" = "last" AND "last" <= lead("min") OVER stretch"""
 _STAYS = 'lag("last") OVER stretch = "min" AND "min" = "max" AND "max" = lead("first") OVER stretch'
 
 
@@ -60,29 +65,10 @@ class Series:
             AND {time} >= {format_time(start_s)} AND {time} < {format_time(end_s)}"""
 
 
-def select_counter_rows(snapshot: InternalSnapshot, series: Series, period: Period) -> str:
-    """Return a SELECT of the numbers from which the counters' use in `period` follows."""
-    start_s = _find_start(snapshot, period, [series.stream or _MINUTES])
-    end_s = period.end_s + _CONTEXT_S
-    if series.stream:
-        return _select_columns(snapshot, series, start_s, end_s)
-
-    detail = max(period.start_s - _DETAIL_S, start_s), period.end_s + _DETAIL_S
-    has_fall = "opening.value != lowest OR closing.value != highest"
-    stretch = _round_down("minute", str(_choose_stretch(snapshot, period)))
-    is_inside = f"minute >= {format_time(period.start_s)} AND minute < {format_time(period.end_s)}"
-    partials = _select_partials(series, start_s, end_s)
-    minutes = _select_minutes(partials, f"{stretch}, {is_inside}", _ONLY_RISES)
-    return _select_numbers(series, minutes, detail, has_fall)
-
-
-def _choose_stretch(snapshot: InternalSnapshot, period: Period) -> int:
-    """Return the seconds of which only the ends are needed while a counter rises. No bar begins within them."""
-    if period.length_s <= 86_400:
-        return 300
-    if period.length_s <= 100 * 86_400:
-        return 900
-    return 3600 if LocalDays(snapshot.timezone, int(period.start_s), int(period.end_s)).has_whole_hours else 900
+def select_counter_columns(snapshot: InternalSnapshot, series: Series, period: Period) -> str:
+    """Return a SELECT of the values of a stream's columns from which the counters' use in `period` follows."""
+    start_s = _find_start(snapshot, period, [series.stream])
+    return _select_columns(snapshot, series, start_s, period.end_s + CONTEXT_S)
 
 
 def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period) -> str:
@@ -98,13 +84,14 @@ def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period
     earlier_texts = f"{valid_texts} AND {series.build_filter('ts', start_s, period.start_s)}"
 
     def has_text(slot: str, length_s: str) -> str:
-        return f"(device, name, {slot}) IN (SELECT (device, name, {_round_down('ts', length_s)}) {texts})"
+        return f"(device, name, {slot}) IN (SELECT (device, name, {round_down('ts', length_s)}) {texts})"
 
-    hour = _round_down("minute", "3600")
+    hour = round_down("minute", "3600")
     stretch = f"{hour}, minute >= {format_time(period.start_s)}"
     is_calm = f"{_STAYS} AND NOT {has_text(hour, '3600')}"
-    minutes = _select_minutes(_select_state_minutes(series, start_s, period), stretch, is_calm)
-    numbers = _select_numbers(series, minutes, detail, f"lowest != highest OR {has_text('slot', '60')}")
+    minutes = select_minutes(_select_state_minutes(series, start_s, period), stretch, is_calm)
+    needs_rows = f"""min("min") != max("max") OR bool_or({has_text(round_down("minute", "60"), "60")})"""
+    numbers = select_numbers(series, minutes, detail, needs_rows)
     return f"""FROM ({numbers})
         UNION ALL BY NAME SELECT device, name, {_POSITION}, value AS text {texts}
         UNION ALL BY NAME SELECT device, name, unnest(max(struct_pack({_POSITION}, text := value)))
@@ -114,7 +101,7 @@ def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period
 def _find_start(snapshot: InternalSnapshot, period: Period, tables: Sequence[str]) -> float:
     """Return the time of the earliest rows to read. Those that remain before a retention's cutoff have gaps."""
     cutoffs = [snapshot.progress.read_retention(table).cutoff / 1e6 for table in tables]
-    return max(period.start_s - _CONTEXT_S, *cutoffs)
+    return max(period.start_s - CONTEXT_S, *cutoffs)
 
 
 def _select_columns(snapshot: InternalSnapshot, series: Series, start_s: float, end_s: float) -> str:
@@ -122,20 +109,21 @@ def _select_columns(snapshot: InternalSnapshot, series: Series, start_s: float, 
     return f"FROM ({values}) WHERE unset_clock IS NULL AND {series.build_filter('ts', start_s, end_s)}"
 
 
-def _select_partials(series: Series, start_s: float, end_s: float) -> str:
+def select_partials(series: Series, start_s: float, end_s: float) -> str:
+    """Return a SELECT of the partial rows of the minutes that have a number."""
     return f"""FROM {_MINUTES}_partials WHERE "count" > 0 AND {series.build_filter("minute", start_s, end_s)}"""
 
 
 def _select_state_minutes(series: Series, start_s: float, period: Period) -> str:
     """Return a SELECT of the partial rows from each series' last minute with a state before the period on."""
     last_minutes = f"""SELECT device, name, max(minute) AS last_minute
-        FROM ({_select_partials(series, start_s, period.start_s)})
+        FROM ({select_partials(series, start_s, period.start_s)})
         WHERE last_ts < {format_time(period.start_s)} AND isfinite("last") GROUP BY device, name"""
-    return f"""FROM ({_select_partials(series, start_s, period.end_s)}) LEFT JOIN ({last_minutes}) USING (device, name)
+    return f"""FROM ({select_partials(series, start_s, period.end_s)}) LEFT JOIN ({last_minutes}) USING (device, name)
         WHERE last_minute IS NULL OR minute >= last_minute"""
 
 
-def _select_minutes(partials: str, stretch: str, is_calm: str) -> str:
+def select_minutes(partials: str, stretch: str, is_calm: str) -> str:
     """Return a SELECT of the minutes' `partials`, without the calm ones inside of each `stretch` of time."""
     # The partial rows of late readings overlap with others, and their order says nothing then.
     is_in_order = "lag(last_ts) OVER stretch < first_ts AND last_ts < lead(first_ts) OVER stretch"
@@ -144,23 +132,23 @@ def _select_minutes(partials: str, stretch: str, is_calm: str) -> str:
         QUALIFY ({is_in_order} AND {is_calm}) IS NOT TRUE"""
 
 
-def _select_numbers(series: Series, minutes: str, detail: tuple[float, float], needs_rows: str) -> str:
+def select_numbers(series: Series, minutes: str, detail: tuple[float, float], needs_rows: str) -> str:
     """Return a SELECT of the numbers at the ends of each *slot*, which is a minute within `detail` and else an hour.
 
-    It also has the raw rows of the minutes that meet `needs_rows`. The macros ignore that some rows occur twice.
+    It also has the raw rows of the minutes that meet `needs_rows`, an aggregate over the slot's `minutes`. The macros
+    ignore that some rows occur twice.
     """
     slot_s = f"if(epoch(minute) BETWEEN {detail[0] - 3600} AND {detail[1] + 3600}, 60, 3600)"
     return f"""
         WITH slots AS MATERIALIZED (
-            SELECT device, name, {_round_down("minute", slot_s)} AS slot, sum("count") AS numbers,
-                min("min") AS lowest, max("max") AS highest,
-                min({_pack("first")}) AS opening, max({_pack("last")}) AS closing
-            FROM ({minutes}) GROUP BY ALL
+            SELECT device, name, {round_down("minute", slot_s)} AS slot, sum("count") AS numbers,
+                min({_pack("first")}) AS opening, max({_pack("last")}) AS closing, {needs_rows} AS needs_rows
+            FROM ({minutes}) GROUP BY device, name, slot
         ), eventful AS (
             SELECT device, name, slot FROM slots
-            WHERE NOT isfinite(opening.value + closing.value) OR (numbers > 2 AND ({needs_rows}))
+            WHERE NOT isfinite(opening.value + closing.value) OR (numbers > 2 AND needs_rows)
         ), raw_rows AS (
-            SELECT device, name, {_POSITION}, value, {_round_down("ts", "60")} AS slot
+            SELECT device, name, {_POSITION}, value, {round_down("ts", "60")} AS slot
             FROM {READINGS} WHERE unset_clock IS NULL AND {series.build_filter("ts", *detail)}
         )
         SELECT device, name, unnest(closing) FROM slots
@@ -174,5 +162,6 @@ def _pack(end: str) -> str:
     return f"""{{{position}, 'value': "{end}"}}"""
 
 
-def _round_down(time: str, length_s: str) -> str:
+def round_down(time: str, length_s: str) -> str:
+    """Return the SQL for the Unix seconds of `time`, rounded down to a multiple of `length_s`."""
     return f"(epoch_us({time}) // 1000000 // {length_s} * {length_s})"
