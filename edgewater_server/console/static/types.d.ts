@@ -165,10 +165,11 @@ declare namespace Api {
     total: number | null;
     unknown_s: number;
     is_estimated: boolean;
+    is_guessed: boolean;
   }
   interface Counter extends Use {
     every: string;
-    bars: { from: number; to: number; use: number | null; quality: Quality }[];
+    bars: { from: number; to: number; use: number | null; quality: Quality; is_guessed: boolean }[];
     last_at: number | null;
   }
   /** The seconds in each state. Null stands for all the rare ones. */

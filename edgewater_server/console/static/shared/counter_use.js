@@ -2,7 +2,7 @@
 
 import { findPeriod } from "./lines.js";
 import { html } from "./preact.js";
-import { describeGaps, qualifyTotal } from "./reading_kinds.js";
+import { describeGaps, GUESSED, qualifyTotal } from "./reading_kinds.js";
 import { valueWithUnit } from "./text.js";
 
 const QUALIFIERS = { measured: "", estimated: "about", partial: "at least", unknown: "" };
@@ -17,12 +17,18 @@ function amount(qualifier, use, unit) {
   return html`<span class="ink">${qualifier && `${qualifier} `}${text}</span>`;
 }
 
+/** @param {(string | false)[]} remarks */
+function inParentheses(remarks) {
+  const text = remarks.filter(Boolean).join(", ");
+  return text ? ` (${text})` : "";
+}
+
 /** @param {{ counter: Api.Counter, unit: string, cursorAt: number | null }} props */
 export function CounterUse({ counter, unit, cursorAt }) {
   const bar = findPeriod(counter.bars, cursorAt);
   if (bar) {
-    return amount(QUALIFIERS[bar.quality], bar.use, unit);
+    return html`<span>${amount(QUALIFIERS[bar.quality], bar.use, unit)}${inParentheses([bar.is_guessed && GUESSED])}</span>`;
   }
-  const gaps = describeGaps(counter);
-  return html`<span>total ${amount(qualifyTotal(counter), counter.total, unit)}${gaps && ` (${gaps})`}</span>`;
+  const remarks = inParentheses([describeGaps(counter), counter.is_guessed && GUESSED]);
+  return html`<span>total ${amount(qualifyTotal(counter), counter.total, unit)}${remarks}</span>`;
 }

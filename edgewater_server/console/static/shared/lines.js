@@ -17,6 +17,7 @@
  * @property {number} to
  * @property {number | null} value
  * @property {Api.Quality} quality
+ * @property {boolean} [is_guessed]
  * @property {number} [min]
  * @property {number} [max]
  */

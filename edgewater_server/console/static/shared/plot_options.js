@@ -211,10 +211,12 @@ export function buildPlotOptions(getData, scale) {
   const colours = getData().lines.map((line) => readColour(describeStyle(line.style).colourName));
   const alarmColour = readColour("bad");
   const unknownColour = `${readColour("edge")}30`;
+  const guessColour = readColour("warn");
   const pixel = scale * devicePixelRatio;
 
   const drawLine = (/** @type {Chart} */ chart, /** @type {Line} */ line, /** @type {number} */ index) => {
-    const pen = { colour: colours[index], isDashed: describeStyle(line.style).isDashed, unknownColour, pixel };
+    const { isDashed } = describeStyle(line.style);
+    const pen = { colour: colours[index], isDashed, unknownColour, guessColour, pixel };
     if (!line.periods) {
       chart.ctx.fillStyle = pen.colour;
       drawLonePoints(chart, line, pixel);

@@ -3,10 +3,11 @@
 
 /** @import { Line, Period } from "./lines.js" */
 /** @import { Chart } from "./plot_options.js" */
-/** @typedef {{ colour: string, isDashed: boolean, unknownColour: string, pixel: number }} Pen */
+/** @typedef {{ colour: string, isDashed: boolean, unknownColour: string, guessColour: string, pixel: number }} Pen */
 
 const BAR_SHARE = 0.84;
 const PALE_ALPHA = 0.4;
+const DOT_RADIUS = 3;
 
 /** @param {Period} period */
 function hasUnknownTime({ quality }) {
@@ -41,7 +42,25 @@ export function drawBars(chart, periods, pen, place) {
     ctx.globalAlpha = period.quality === "estimated" ? PALE_ALPHA : 1;
     ctx.fillRect(left, base, width, Math.abs(height) < pen.pixel ? -pen.pixel : -height);
     ctx.globalAlpha = 1;
+    if (period.is_guessed) {
+      drawGuessDot(chart, pen, left + width / 2, Math.min(base, base - height));
+    }
   }
+}
+
+/**
+ * Unlike a pattern, a dot above the bar also shows where the bar is thin or flat.
+ * @param {Chart} chart
+ * @param {Pen} pen
+ * @param {number} middle
+ * @param {number} barTop
+ */
+function drawGuessDot({ ctx, bbox }, pen, middle, barTop) {
+  const radius = DOT_RADIUS * pen.pixel;
+  ctx.fillStyle = pen.guessColour;
+  ctx.beginPath();
+  ctx.arc(middle, Math.max(bbox.top + radius, barTop - 2 * radius), radius, 0, 2 * Math.PI);
+  ctx.fill();
 }
 
 /**

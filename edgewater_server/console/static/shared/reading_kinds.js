@@ -5,6 +5,7 @@ import { formatDuration, formatValue } from "./numbers.js";
 /** @import { Line } from "./lines.js" */
 
 export const ALARM_STYLE = { color: "var(--bad)" };
+export const GUESSED = "rests on a guess";
 /** The colours of lines, without the magenta that would look like an alarm. */
 const COLOURS = [1, 3, 5, 4, 6].map((number) => `var(--line-${number})`);
 const OFF_STATES = ["off", "false"];
@@ -96,13 +97,31 @@ export function describeGaps({ total, unknown_s: unknownS }) {
   return total != null && unknownS > 0 ? `${formatDuration(unknownS)} unknown` : "";
 }
 
-/** @param {{ counters?: Api.Counter[], states?: Api.StateHistory[] }} result */
-export function explainPeriods({ counters = [], states = [] }) {
+/**
+ * Tell an editor how to replace the guess about these counters, or return "" if there are none.
+ * @param {{ stream?: string, name: string }[]} guessed
+ */
+export function adviseDeclaring(guessed) {
+  const keys = new Set(guessed.map(({ stream, name }) => (stream ? `${stream}.${name}.restarts` : `${name}.restarts`)));
+  if (!keys.size) {
+    return "";
+  }
+  return `To end the guess, set ${[...keys].join(" and ")} to never or daily in the device’s details.`;
+}
+
+/**
+ * @param {{ counters?: (Api.Counter & { stream?: string, name: string })[], states?: Api.StateHistory[] }} result
+ * @param {boolean} isEditor
+ */
+export function explainPeriods({ counters = [], states = [] }, isEditor) {
+  const guessed = counters.filter((counter) => counter.is_guessed);
   const qualities = new Set(counters.flatMap(({ bars }) => bars.map(({ quality }) => quality)));
   const hasUnknownSteps = states.some((history) => history.is_numeric && history.unknown_s > 0);
   const sentences = [
     qualities.has("estimated") && "Pale: spread evenly between two readings.",
     (qualities.has("unknown") || qualities.has("partial") || hasUnknownSteps) && "Grey: unknown, or known in part.",
+    guessed.length > 0 && "Dot: rests on a guess whether the meter restarted.",
+    isEditor && adviseDeclaring(guessed),
   ];
   return sentences.filter(Boolean).join(" ");
 }

@@ -10,6 +10,7 @@ import { html, useState } from "../../shared/preact.js";
 import { describeRange, getRefreshInterval, RangePicker, resolveNow } from "../../shared/range_picker.js";
 import { explainPeriods } from "../../shared/reading_kinds.js";
 import { DownloadButton } from "../../shared/readings_download.js";
+import { useIsEditor } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
 import { alarmText, moment, onPhone, safeText, severityMark } from "../../shared/text.js";
 import { explainChart, formatAgo, now, zone } from "../../shared/time.js";
@@ -112,6 +113,7 @@ function hasKind({ register = {} }, { stream, name }) {
  * @param {{ device: Api.Device, range: TimeRange, alarms: AlarmSpan[] }} props
  */
 function CountersAndStates({ device, range, alarms }) {
+  const isEditor = useIsEditor();
   /** @type {() => Promise<Api.CountersAndStates>} */
   const load = () => get("kinds", { device: device.device, ...resolveNow(range), zone });
   const dependencies = [JSON.stringify([range, device.register])];
@@ -127,7 +129,7 @@ function CountersAndStates({ device, range, alarms }) {
     const column = { ...item, last };
     return html`<${Reading} key="${item.stream}.${item.name}" column=${column} grid=${data} alarms=${alarms} />`;
   });
-  const notes = [explainPeriods(data), data.more > 0 && `${countOf(data.more, "more reading")} not shown.`];
+  const notes = [explainPeriods(data, isEditor), data.more > 0 && `${countOf(data.more, "more reading")} not shown.`];
   return html`${charts}<p class="soft small">${notes.filter(Boolean).join(" ")}</p>`;
 }
 

@@ -11,6 +11,11 @@ import { safeText } from "../../shared/text.js";
 
 const UNITS_OFFERED = 10;
 const ADDED_FIELD = "="; // No key of the registry can have this name.
+/** The values of a reading's settings that are chosen from a list, with their labels. */
+const CHOICES = new Map([
+  ["kind", { "": "measurement", counter: "counter", state: "state" }],
+  ["restarts", { "": "unknown (guessed)", never: "never (a lifetime total)", daily: "daily" }],
+]);
 
 /**
  * @param {string} device
@@ -26,14 +31,28 @@ function buildCommand(device, pairs) {
  * @param {{ name: string, value: string, isEditor: boolean }} props
  */
 function ValueInput({ name, value, isEditor }) {
-  const isKind = name.endsWith(".kind") && name !== "label.kind";
-  if (!isKind) {
+  const [, reading, setting] = /^(.+)\.(\w+)$/s.exec(name) ?? [];
+  const choices = reading !== "label" && CHOICES.get(setting);
+  if (!choices) {
     return html`<input name=${name} aria-label=${name} defaultValue=${value} readonly=${!isEditor} />`;
   }
-  const options = ["", "counter", "state"].map(
-    (kind) => html`<option value=${kind} defaultSelected=${kind === value}>${kind || "measurement"}</option>`,
+  const options = Object.entries(choices).map(
+    ([choice, label]) => html`<option value=${choice} defaultSelected=${choice === value}>${label}</option>`,
   );
   return html`<select name=${name} aria-label=${name} disabled=${!isEditor}>${options}</select>`;
+}
+
+/**
+ * Return the key `restarts` of each counter. The defaults for all devices also name readings that this one lacks.
+ * @param {Record<string, string>} register
+ * @param {Api.Device["values"]} values
+ */
+function listRestartsKeys(register, values) {
+  const counterKeys = Object.keys(register).filter((key) => key.endsWith(".kind") && register[key] === "counter");
+  const names = counterKeys.map((key) => key.slice(0, -".kind".length));
+  const isColumn = (/** @type {string} */ name) => name.includes(".");
+  const own = names.filter((name) => isColumn(name) || values.some((item) => item.name === name));
+  return own.map((name) => `${name}.restarts`);
 }
 
 /** @param {{ device: Api.Device, onSaved: () => void }} props */
@@ -46,7 +65,7 @@ export function RegistryForm({ device: { device, register = {}, values }, onSave
   const texts = values.filter((item) => typeof item.value === "string").slice(0, UNITS_OFFERED);
   const kinds = [...numbers, ...texts].map(({ name }) => `${name}.kind`);
   // Sorting puts the settings of each reading together.
-  const others = [...Object.keys(register), ...units, ...kinds].sort();
+  const others = [...Object.keys(register), ...units, ...kinds, ...listRestartsKeys(register, values)].sort();
   const keys = [...new Set(["name", "site", "owner", ...others])];
 
   const save = handleSubmit(async (fields, form) => {

@@ -6,6 +6,7 @@ import { Plot, swatch } from "../../../shared/plot.js";
 import { html, useMemo, useState } from "../../../shared/preact.js";
 import { explainPeriods, lineFromCounter, lineFromStates } from "../../../shared/reading_kinds.js";
 import { StateTimeline, styleHistories } from "../../../shared/state_timeline.js";
+import { useIsEditor } from "../../../shared/status.js";
 import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { isBeyond } from "../../../shared/value_tiles.js";
@@ -167,6 +168,7 @@ function TextStates({ result }) {
  * @param {(span: Span) => void} [props.onZoom]
  */
 export function ChartPanel({ panel, result, answer, onZoom }) {
+  const isEditor = useIsEditor();
   const plots = useMemo(() => buildPlots(result), [result]);
   const { more, urgent, note } = result;
   const lines = listReadings(result);
@@ -175,7 +177,7 @@ export function ChartPanel({ panel, result, answer, onZoom }) {
   const isOfOneDevice = lines.length > 1 && lines.every(({ device }) => device === first?.device);
   const deviceNote =
     first && isOfOneDevice && first.device !== answer?.device && !panel.title.includes(first.label) && first.label;
-  const notes = [note, explainPeriods(result), deviceNote];
+  const notes = [note, explainPeriods(result, isEditor), deviceNote];
   return html`
     <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${lines.length} notes=${notes}>
       ${plots.length > 0 && html`<${Plots} plots=${plots} onZoom=${onZoom} />`}

@@ -1,14 +1,21 @@
 // The panel with what a counter has counted in the time range, on each device.
 
 import { html } from "../../../shared/preact.js";
-import { describeGaps, qualifyTotal } from "../../../shared/reading_kinds.js";
+import { adviseDeclaring, describeGaps, GUESSED, qualifyTotal } from "../../../shared/reading_kinds.js";
+import { useIsEditor } from "../../../shared/status.js";
 import { Age, deviceLink, mark } from "../../../shared/text.js";
 import { describeAlarm, Figure } from "../../../shared/value_tiles.js";
 import { DeviceList } from "./value.js";
 
+/** @typedef {Api.CurrentValue & { use: Api.Use }} Total */
+
 /** @param {{ result: Api.ValuesResult }} props */
 export function TotalPanel({ result }) {
-  const renderItem = (/** @type {Api.CurrentValue & { use: Api.Use }} */ item) => {
+  const isEditor = useIsEditor();
+  const totals = /** @type {Total[]} */ (result.values);
+  const advice = isEditor && adviseDeclaring(totals.filter(({ use }) => use.is_guessed));
+
+  const renderItem = (/** @type {Total} */ item) => {
     const gaps = describeGaps(item.use);
     const endsEarly = item.at != null && item.at < result.to;
     return html`
@@ -18,10 +25,11 @@ export function TotalPanel({ result }) {
           ${deviceLink(item.device, item.label)}
           ${endsEarly && html`<${Age} at=${item.at} />`}
           ${gaps && html`<span class="warn">${mark("warn")}${gaps}</span>`}
+          ${item.use.is_guessed && html`<span class="warn">${mark("warn")}${GUESSED}</span>`}
           ${describeAlarm(item)}
         </p>
       </li>
     `;
   };
-  return html`<${DeviceList} result=${result} listClass="values" renderItem=${renderItem} />`;
+  return html`<${DeviceList} result=${result} listClass="values" renderItem=${renderItem} advice=${advice} />`;
 }

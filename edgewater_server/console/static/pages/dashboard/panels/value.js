@@ -5,11 +5,17 @@ import { valueTile } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
 import { ShowAll } from "./show_all.js";
 
-/** @param {{ result: Api.ValuesResult, listClass: string, renderItem: (item: Api.CurrentValue) => Children }} props */
-export function DeviceList({ result, listClass, renderItem }) {
+/**
+ * @param {object} props
+ * @param {Api.ValuesResult} props.result
+ * @param {string} props.listClass
+ * @param {(item: Api.CurrentValue) => Children} props.renderItem
+ * @param {string | false} [props.advice] It follows the server's note.
+ */
+export function DeviceList({ result, listClass, renderItem, advice }) {
   const { values, more, urgent, note } = result;
   return html`
-    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note]}>
+    <${Body} source=${result} leftOut=${more} urgent=${urgent} shown=${values.length} notes=${[note, advice]}>
       ${values.length ? html`<ul class="${listClass} rows">${values.map(renderItem)}</ul>` : emptyNote("No value yet")}
     <//>
     <${ShowAll} result=${result} />
