@@ -97,7 +97,7 @@ def measure_queries(site: PlantSite) -> Measurements:
         "the view of `init`": ("sum(n)", f"means WHERE {select_day('start')}", readings),
         "a stored step": ("sum(n)", f"scores WHERE {select_day('start')}", readings),
         "`time_in_state`": ("sum(duration_s)", states, state_s),
-        "a view over `counter_increase`": ("sum(kwh)", f"energy_by_day WHERE day = {day}", kwh),
+        "a day of the energy recipe": ("sum(kwh)", f"energy_by_day WHERE day = {day}", kwh),
     }
 
     for name, (result, rows, expected) in queries.items():

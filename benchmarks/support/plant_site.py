@@ -45,14 +45,15 @@ job.sql("means", """
     SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean, count(*) AS n
     FROM readings GROUP BY ALL""")
 
-# These are the jobs of docs/recipes/shifts.md.
+# These are the jobs of docs/recipes/shifts.md, without `restarts`, so that earlier releases can be measured too.
 job.sql("meter_totals", """
-    SELECT device, name, time_bucket(INTERVAL 15 MINUTE, ts) AS quarter,
-        max(ts) AS read_at, arg_max(value, (ts, epoch, seq, row)) AS value
-    FROM readings WHERE name = 'energy' AND isfinite(value) AND unset_clock IS NULL GROUP BY ALL""", stored=True)
+    SELECT device, name, ts, value FROM readings WHERE name = 'energy' AND isfinite(value) AND unset_clock IS NULL
+    QUALIFY row_number() OVER (
+        PARTITION BY device, time_bucket(INTERVAL 15 MINUTE, ts) ORDER BY (ts, epoch, seq, row) DESC) = 1""",
+    stored=True)
 job.sql("energy_by_hour", """
     SELECT device, window_start AS hour, increase AS kwh, covered_s / 3600 AS known_h
-    FROM counter_increase((SELECT device, name, read_at AS ts, value FROM meter_totals), '1 hour')""")
+    FROM counter_increase(meter_totals, '1 hour', max_gap := '30 days')""", stored=True)
 job.sql("energy_by_day", """
     SELECT device, hour::DATE AS day, round(sum(kwh), 3) AS kwh, sum(known_h) AS known_h
     FROM energy_by_hour GROUP BY ALL""")
