@@ -264,7 +264,7 @@ class _PanelReader:
         uses = self._query_use(counters, self._find_bar_period(panel, counters))
         for item in result["values"]:
             use = uses[item["device"], panel.reading]
-            item["use"] = {key: use[key] for key in ("total", "unknown_s", "is_estimated")}
+            item["use"] = {key: use[key] for key in ("total", "unknown_s", "is_estimated", "is_guessed")}
         return result
 
     def _find_bar_period(self, panel: TotalPanel, counters: list[_Reading]) -> str:
