@@ -11,17 +11,17 @@ from __future__ import annotations
 from lake.query.macros.counter_rule import correct_glitches
 from lake.query.macros.counter_spans import COUNTER_SPANS
 from lake.query.macros.daily_rule import DAILY_SPANS, GAP_IS_TOO_SHORT
+from lake.query.macros.lifetime_rule import LIFETIME_SPANS
 from lake.query.macros.series_spans import select_pieces
 
 __all__ = ["COUNTER_MACRO"]
 
 _GUESSED_SPANS = correct_glitches(COUNTER_SPANS)
-_LIFETIME_SPANS = _GUESSED_SPANS
 
 # DuckDB binds only the CTE that `query_table()` names, so a call neither plans nor runs the other rules.
 _SPANS = f"""
     WITH counter_guessed AS ({_GUESSED_SPANS}),
-        counter_lifetime AS ({_LIFETIME_SPANS}),
+        counter_lifetime AS ({LIFETIME_SPANS}),
         counter_daily AS ({DAILY_SPANS})
     FROM query_table(CASE
         WHEN restarts IS NULL THEN 'counter_guessed'

@@ -8,7 +8,7 @@ A fall is a restart unless the readings around it contradict that. These terms a
 - The *pace* is the median rate of the ordinary rises nearby, and the *top pace* is the highest.
 
 Each of them is *bridged* if a restart would need a leap far above those paces: its net rise is spread over its time.
-An impossible leap that is not bridged is *unknown*.
+An impossible leap that is not bridged is *unknown*. The dips that `steady_dips.py` finds are bridged at any pace.
 
 Guarantees: a verdict on the time from a to b uses only the readings from b - max_gap to a + max_gap. So a result
 depends only on the readings within `max_gap` of it, which the planner relies on.
@@ -20,26 +20,19 @@ Limits: a verdict looks at NEIGHBORS changes on each side, so the work is linear
 
 from __future__ import annotations
 
-from lake.query.macros.series_spans import GAP_US
+from lake.query.macros.counter_evidence import (
+    MONTH_US,
+    NEIGHBORS,
+    REACH_US,
+    SHORT_US,
+    WEEK_US,
+    is_impossible_rise,
+    is_in_reach,
+    is_same_series,
+)
+from lake.query.macros.steady_dips import STEADY_DIPS
 
 __all__ = ["correct_glitches"]
-
-NEIGHBORS = 32
-_HOUR_US = 3600 * 10**6
-_SHORT_US = 3 * _HOUR_US
-_WEEK_US = 7 * 24 * _HOUR_US
-_MONTH_US = 30 * 24 * _HOUR_US
-_YEAR_US = 365 * 24 * _HOUR_US
-_REACH_US = f"coalesce({GAP_US}, {1000 * _YEAR_US})"
-
-
-def _is_in_reach(time_us: str, suspect: str) -> str:
-    """Return the condition that the verdict on `suspect` may use a reading at `time_us`."""
-    return f"coalesce({time_us} BETWEEN {suspect}.earliest_us AND {suspect}.latest_us, false)"
-
-
-def _is_same_series(first: str, second: str) -> str:
-    return f"{first}.device IS NOT DISTINCT FROM {second}.device AND {first}.name IS NOT DISTINCT FROM {second}.name"
 
 
 def _is_just_above(value: str, level: str) -> str:
@@ -48,7 +41,7 @@ def _is_just_above(value: str, level: str) -> str:
 
 _CHANGES = f"""
     SELECT *, row_number() OVER series AS number,
-        end_us - {_REACH_US} AS earliest_us, start_us + {_REACH_US} AS latest_us,
+        end_us - {REACH_US} AS earliest_us, start_us + {REACH_US} AS latest_us,
         lag(start_us) OVER series AS previous_start_us, lead(end_us) OVER series AS following_end_us,
         lag(value) OVER series AS previous_value, lead(next_value) OVER series AS following_value,
         lag(rate) OVER series AS previous_rate, lead(rate) OVER series AS following_rate,
@@ -106,7 +99,7 @@ _EXPLANATIONS = f"""
             AS confirmed_us,
         any_value({_is_just_above("fall.value", "fall.previous_value")}) AS was_steady
     FROM ({_FALLS}) fall
-        JOIN counter_changes near ON {_is_same_series("near", "fall")} AND near.number = neighbor
+        JOIN counter_changes near ON {is_same_series("near", "fall")} AND near.number = neighbor
     GROUP BY fall.device, fall.name, fall.number"""
 
 
@@ -116,22 +109,22 @@ def _is_shorter(glitch: str, operator: str, other: str) -> str:
         ({glitch}.length, {glitch}.end_us - {glitch}.start_us)
             {operator} ({other}.length, {other}.end_us - {other}.start_us)
         AND {glitch}.level > 0
-        AND {_is_in_reach(f"{glitch}.start_us", other)}
-        AND {_is_in_reach(f"{glitch}.end_us", other)}"""
+        AND {is_in_reach(f"{glitch}.start_us", other)}
+        AND {is_in_reach(f"{glitch}.end_us", other)}"""
 
 
 _ADJACENT_RATE = f"""coalesce(least(
-    if(previous_value < value AND {_is_in_reach("previous_start_us", "fall")}, previous_rate, NULL),
-    if(following_value > next_value AND {_is_in_reach("following_end_us", "fall")}, following_rate, NULL)), 0)"""
+    if(previous_value < value AND {is_in_reach("previous_start_us", "fall")}, previous_rate, NULL),
+    if(following_value > next_value AND {is_in_reach("following_end_us", "fall")}, following_rate, NULL)), 0)"""
 _MAY_BE_RESTART = f"""
     is_fall OR value <= 0
-    OR (follows_fall AND value > rise AND {_is_in_reach("previous_start_us", "fall")})"""
+    OR (follows_fall AND value > rise AND {is_in_reach("previous_start_us", "fall")})"""
 # This only spares most changes the search for their pace.
 _MAY_LEAP = f"""
-    CASE WHEN {_MAY_BE_RESTART} THEN rate > 10 * {_ADJACENT_RATE} ELSE rise > {_MONTH_US} * {_ADJACENT_RATE} END
+    CASE WHEN {_MAY_BE_RESTART} THEN rate > 10 * {_ADJACENT_RATE} ELSE rise > {MONTH_US} * {_ADJACENT_RATE} END
     OR (is_fall AND next_value >= value / 2)
-    OR (rise > value AND (value > {_WEEK_US} * {_ADJACENT_RATE}
-        OR (following_value < next_value AND {_is_in_reach("following_end_us", "fall")})))"""
+    OR (rise > value AND (value > {WEEK_US} * {_ADJACENT_RATE}
+        OR (following_value < next_value AND {is_in_reach("following_end_us", "fall")})))"""
 
 # On an idle meter, one spike confirms the next, but the hours between two spikes are no detour.
 _SUSPECTS = f"""
@@ -143,7 +136,7 @@ _SUSPECTS = f"""
     UNION ALL
     SELECT device, name, 'detour', unnest(detour) FROM counter_explanations
     WHERE detour.length > 2 AND confirmed_us >= detour.earliest_us
-        AND (was_steady OR detour.end_us - confirmed_us <= {_SHORT_US})
+        AND (was_steady OR detour.end_us - confirmed_us <= {SHORT_US})
     UNION ALL
     SELECT device, name, if({_MAY_BE_RESTART}, 'restart', 'rise'), unnest({_describe_glitch("fall", "fall")})
     FROM counter_changes fall WHERE {_MAY_LEAP}"""
@@ -154,8 +147,8 @@ _IS_INSIDE = "near.span_number BETWEEN first_span AND last_span"
 _IS_ORDINARY = f"""
     NOT {_IS_INSIDE} AND next_value > value AND rise <= 10000 * value
     AND NOT (value > 100 AND rise > value AND {_is_just_above("level + net", "value")})
-    AND NOT ({_is_in_reach("previous_start_us", "suspect")} AND previous_value > value)
-    AND NOT ({_is_in_reach("following_end_us", "suspect")} AND following_value < next_value
+    AND NOT ({is_in_reach("previous_start_us", "suspect")} AND previous_value > value)
+    AND NOT ({is_in_reach("following_end_us", "suspect")} AND following_value < next_value
         AND (following_value >= value OR (value > 100 AND rise > value) OR rise > 1000 * value))"""
 
 _SURROUNDINGS = f"""
@@ -164,8 +157,8 @@ _SURROUNDINGS = f"""
     FROM (
         SELECT *, unnest(range(first_number - {NEIGHBORS}, first_number + length + {NEIGHBORS})) AS neighbor
         FROM ({_SUSPECTS}) WHERE end_us <= latest_us) suspect
-        JOIN counter_changes near ON {_is_same_series("near", "suspect")} AND near.number = neighbor
-    WHERE {_is_in_reach("near.start_us", "suspect")} AND {_is_in_reach("near.end_us", "suspect")}"""
+        JOIN counter_changes near ON {is_same_series("near", "suspect")} AND near.number = neighbor
+    WHERE {is_in_reach("near.start_us", "suspect")} AND {is_in_reach("near.end_us", "suspect")}"""
 
 # The leap is the largest rise that a restart would need.
 _EVIDENCE = f"""
@@ -175,7 +168,7 @@ _EVIDENCE = f"""
         count_if(is_fall) AS falls
     FROM ({_SURROUNDINGS}) GROUP BY ALL"""
 
-_IS_SHORT = f"duration_us <= {_SHORT_US}"
+_IS_SHORT = f"duration_us <= {SHORT_US}"
 # A counter that has restarted hardly returns to within a thousandth of its level in one leap. Small counts do, though.
 _RETURNS_EXACTLY = f"""
     net <= level / 1000
@@ -186,32 +179,30 @@ _OUTRUNS_ALL_RISES = f"""
     leap_rate > top_pace * CASE WHEN {_IS_WELL_KNOWN} THEN 1.25 WHEN ordinary_rises >= 4 THEN 3 ELSE 100 END
     AND net / duration_us <= 3 * top_pace
     AND CASE WHEN {_IS_SHORT} THEN net <= leap / 2
-        WHEN kind = 'dip' AND leap / leap_rate <= {_SHORT_US} THEN net <= level / 4
+        WHEN kind = 'dip' AND leap / leap_rate <= {SHORT_US} THEN net <= level / 4
         ELSE net <= level / 50 AND ordinary_rises >= 4 * falls END"""
 _RETURNS = "kind IN ('dip', 'spike', 'detour')"
 _IS_BRIDGED = f"{_RETURNS} AND leap >= level / 2 AND (({_RETURNS_EXACTLY}) OR ({_OUTRUNS_ALL_RISES}))"
 
-# A machine can use more in an hour than in a month on standby, so a plain rise needs stronger evidence than a restart.
-_IS_IMPOSSIBLE_RISE = f"""
-    leap_rate > 100 * top_pace AND (
-        leap > pace * {100 * _YEAR_US}
-        OR ({_IS_SHORT} AND leap > pace * {_YEAR_US} AND leap > level / 4)
-        OR ({_IS_SHORT} AND leap > level AND level > pace * {_WEEK_US}))"""
 _IS_IMPOSSIBLE_RESTART = f"""
     CASE WHEN pace IS NULL THEN level > 100 AND depth BETWEEN 0 AND 0.01 AND {_IS_SHORT}
         WHEN level > 0 AND {_IS_WELL_KNOWN} THEN leap_rate > 10 * top_pace
-        WHEN {_IS_SHORT} THEN leap_rate > 100 * top_pace AND (ordinary_rises >= 3 OR leap > pace * {_MONTH_US})
-        ELSE leap_rate > 20 * top_pace AND leap > pace * {_MONTH_US} AND (level <= 0 OR ordinary_rises >= 16 * falls)
+        WHEN {_IS_SHORT} THEN leap_rate > 100 * top_pace AND (ordinary_rises >= 3 OR leap > pace * {MONTH_US})
+        ELSE leap_rate > 20 * top_pace AND leap > pace * {WEEK_US} AND (level <= 0 OR ordinary_rises >= 16 * falls)
     END"""
-_IS_UNKNOWN = f"CASE kind WHEN 'rise' THEN {_IS_IMPOSSIBLE_RISE} WHEN 'restart' THEN {_IS_IMPOSSIBLE_RESTART} END"
+_IS_UNKNOWN = (
+    f"CASE kind WHEN 'rise' THEN {is_impossible_rise('leap')} WHEN 'restart' THEN {_IS_IMPOSSIBLE_RESTART} END"
+)
 
 # Where verdicts overlap, the one with the most changes counts.
 _VERDICTS = f"""
     SELECT device, name, span_number, arg_max_null(bridge_rate, (length, -first_number, kind)) AS bridge_rate
     FROM (
-        SELECT *, unnest(generate_series(first_span, last_span)) AS span_number,
-            if({_RETURNS}, net / duration_us, NULL) AS bridge_rate
-        FROM ({_EVIDENCE}) WHERE ({_IS_BRIDGED}) OR ({_IS_UNKNOWN}))
+        SELECT *, unnest(generate_series(first_span, last_span)) AS span_number
+        FROM (
+            SELECT *, if({_RETURNS}, net / duration_us, NULL) AS bridge_rate
+            FROM ({_EVIDENCE}) WHERE ({_IS_BRIDGED}) OR ({_IS_UNKNOWN})
+            UNION ALL BY NAME SELECT *, 'dip' AS kind FROM ({STEADY_DIPS})))
     GROUP BY ALL"""
 
 
@@ -229,5 +220,5 @@ def correct_glitches(spans: str) -> str:
             if(verdict.span_number IS NULL, rise, bridge_rate * (epoch_us(next_ts) - epoch_us(ts))) AS rise,
             is_fall AND verdict.span_number IS NULL AS is_fall)
         FROM counter_spans span
-            LEFT JOIN ({_VERDICTS}) verdict ON {_is_same_series("verdict", "span")}
+            LEFT JOIN ({_VERDICTS}) verdict ON {is_same_series("verdict", "span")}
                 AND verdict.span_number = span.span_number"""

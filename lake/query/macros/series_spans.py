@@ -110,11 +110,12 @@ def select_spans(readings: str, *, holds: str = "false") -> str:
     """Return a SELECT of the `readings` with `span_number`, `next_value`, and `next_ts`, at which each one's span ends.
 
     `next_ts` is NULL after the last reading and before a gap. But if there is an `until`, and the condition `holds` is
-    true, such a span lasts for as long as a span may.
+    true, such a span lasts for as long as a span may. `previous_ts` is the time of the reading before, at any distance.
     """
     following = "lead(ts) OVER series"
     return f"""
         SELECT *, lead(value) OVER series AS next_value, row_number() OVER series AS span_number,
+            lag(ts) OVER series AS previous_ts,
             CASE WHEN {holds} AND until IS NOT NULL
                     THEN least({following}, make_timestamptz(epoch_us(ts) + {GAP_US}), {_UNTIL})
                 WHEN {GAP_US} IS NULL OR epoch_us({following}) - epoch_us(ts) <= {GAP_US} THEN {following}
