@@ -102,8 +102,9 @@ class Lake:
             again. See `Transaction` for the other errors.
         """
         from lake.user_transactions.transaction import Transaction
+        from lake.user_transactions.zone_warning import ZoneWarning
 
-        return Transaction(self._commits, timeout_s)
+        return Transaction(self._commits, timeout_s, ZoneWarning(self.location, self.timezone, stacklevel=3))
 
     def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Call `work` in a transaction, retry it after each conflict, and return the transaction that committed.
@@ -116,8 +117,9 @@ class Lake:
             ConflictError: There were still conflicts after `timeout_s`.
         """
         from lake.user_transactions.transaction import transact
+        from lake.user_transactions.zone_warning import ZoneWarning
 
-        return transact(self._commits, work, timeout_s)
+        return transact(self._commits, work, timeout_s, ZoneWarning(self.location, self.timezone, stacklevel=5))
 
     def commit(self, appends: Mapping[str, Rows]) -> int:
         """Append rows to several tables in one transaction, publish it, and return its number.

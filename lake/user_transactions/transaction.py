@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.internal_snapshot import InternalSnapshot, Table
     from lake.query.result import Result
+    from lake.user_transactions.zone_warning import ZoneWarning
 
 __all__ = ["APPENDED_BYTES_MAX", "Transaction", "transact"]
 
@@ -52,6 +53,9 @@ class Transaction:
     A stored, final or `key=` table of a job cannot be changed, except to delete final results or those that retention
     has frozen. Any other change to it raises RejectError.
 
+    Its SQL runs in UTC. If the project or `open()` has another time zone, a condition on a date or on a time without an
+    offset causes a UserWarning before the commit.
+
     The changes are committed at the end of the block, which can raise:
 
     - ConflictError: Another transaction changed the same files first. Nothing was committed; run the block again.
@@ -59,7 +63,7 @@ class Transaction:
     - StopError: The transaction is committed but not visible yet, or its outcome is unknown. The message says which.
     """
 
-    def __init__(self, lake: Commits, timeout_s: float) -> None:
+    def __init__(self, lake: Commits, timeout_s: float, zone_warning: ZoneWarning | None = None) -> None:
         self.number: int | None = None
         """The transaction's number after the block. It is None before that, and if there was nothing to change."""
         self.removed: dict[str, int] = {}
@@ -71,6 +75,7 @@ class Transaction:
         self._edits: dict[str, TableEdits] = {}
         self._appended_bytes = 0
         self._has_read = False
+        self._zone_warning = zone_warning
 
     def __enter__(self) -> Self:
         if self._snapshot is not None:
@@ -85,6 +90,8 @@ class Transaction:
         self._is_over = True
         if kind is not None:
             return
+        if self._edits and self._zone_warning is not None:
+            self._zone_warning.emit()
         result = commit(self._lake, snapshot, self._edits, self._timeout_s, again=not self._has_read)
         if result is not None:
             self.number = result.number
@@ -166,7 +173,11 @@ class Transaction:
         """
         self._flush_uncommitted_rows()
         self._has_read = True
-        return self._require_snapshot().query(sql, parameters)
+        snapshot = self._require_snapshot()
+        result = snapshot.query(sql, parameters)
+        if self._zone_warning is not None:
+            self._zone_warning.check_query(snapshot, sql, parameters)
+        return result
 
     def table(self, name: str) -> Table:
         """Return the table `name` in the transaction's snapshot. Raise RejectError if it does not exist."""
@@ -207,11 +218,12 @@ class Transaction:
         if edits.conditions is not None:
             edits.conditions.append(predicate)
 
-    @staticmethod
-    def _parse_where(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> RowPredicate:
+    def _parse_where(
+        self, table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]
+    ) -> RowPredicate:
         filterable = get_filterable_columns(columns)
         try:
-            return parse_predicate(table, where, parameters, filterable)
+            predicate = parse_predicate(table, where, parameters, filterable)
         except RejectError as error:
             if filterable == columns:
                 raise
@@ -219,6 +231,10 @@ class Transaction:
             raise RejectError(
                 f"{error}\ntable {table} holds partial rows, which are chosen by their keys ({keys})"
             ) from None
+
+        if self._zone_warning is not None:
+            self._zone_warning.check_condition(predicate, filterable)
+        return predicate
 
 
 def _drop_matching_rows(rows: pa.Table, predicate: RowPredicate) -> pa.Table:
@@ -232,7 +248,9 @@ def _drop_matching_rows(rows: pa.Table, predicate: RowPredicate) -> pa.Table:
     return rows.filter(stays)
 
 
-def transact(lake: Commits, work: Callable[[Transaction], None], timeout_s: float) -> Transaction:
+def transact(
+    lake: Commits, work: Callable[[Transaction], None], timeout_s: float, zone_warning: ZoneWarning | None = None
+) -> Transaction:
     """Call `work` in a transaction until it commits without a conflict, and return that transaction.
 
     Raise ConflictError if there are still conflicts after `timeout_s`.
@@ -240,7 +258,7 @@ def transact(lake: Commits, work: Callable[[Transaction], None], timeout_s: floa
     deadline_s = time.monotonic() + timeout_s
     attempts = 0
     while True:
-        transaction = Transaction(lake, timeout_s)
+        transaction = Transaction(lake, timeout_s, zone_warning)
         try:
             with transaction:
                 work(transaction)
