@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.system.zone_rules import load_zone
 from edgewater.text.durations import match_duration
 
-__all__ = ["parse_point_in_time", "parse_time_option", "parse_timestamp"]
+__all__ = [
+    "format_time_option",
+    "parse_point_in_time",
+    "parse_time_option",
+    "parse_timestamp",
+    "parse_unambiguous_time",
+]
 
 _DATE = re.compile(r"\d{4}-\d\d-\d\d")
 _AGO = re.compile(r"\sago$", re.IGNORECASE)
@@ -57,3 +65,32 @@ def parse_time_option(text: str, now: datetime, option: str = "--since") -> date
         raise RejectError(f"{argument}: {error}; or how long ago, as 30min, 2h or 7d") from None
     except OverflowError:
         raise RejectError(f"{argument} is before the calendar begins; give less, or leave it out") from None
+
+
+def parse_unambiguous_time(text: str, now: datetime, option: str, timezone: str) -> datetime:
+    """Like `parse_time_option()`, but outside UTC refuse a day or a time that could be meant in `timezone`."""
+    zone = load_zone(timezone)
+    local_time = None
+    if text.strip() in _DAYS_AGO:
+        local_time = datetime.combine(now.astimezone(zone) - timedelta(days=_DAYS_AGO[text.strip()]), time())
+    with suppress(ValueError):  # It is an age, or `parse_time_option()` reports it.
+        local_time = datetime.fromisoformat(text.strip())
+
+    if timezone != "UTC" and local_time is not None and local_time.tzinfo is None:
+        raise RejectError(
+            f"{option} {quote_value(text)} has no offset, so it could be meant in UTC or in {timezone}; "
+            f"for the local time, write {option} {_format_briefly(local_time.replace(tzinfo=zone))}"
+        )
+    return parse_time_option(text, now, option)
+
+
+def format_time_option(moment: datetime, timezone: str) -> str:
+    """Return a time as an option takes it, with the offset of `timezone`, such as `2026-03-01T14:05+01:00`."""
+    with suppress(OverflowError):  # At the ends of the calendar, it keeps its own offset.
+        moment = moment.astimezone(load_zone(timezone))
+    return _format_briefly(moment)
+
+
+def _format_briefly(moment: datetime) -> str:
+    precision = "auto" if moment.second or moment.microsecond else "minutes"
+    return moment.isoformat(timespec=precision).replace("+00:00", "Z")

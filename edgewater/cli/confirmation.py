@@ -1,4 +1,4 @@
-"""Ask the user before a command removes data."""
+"""Ask the user before a command removes or changes data."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def confirm(question: str, is_confirmed: bool) -> None:
     if is_confirmed:
         return
     if sys.stdin is None or not sys.stdin.isatty():
-        raise StopError("nothing was removed, because there is no terminal to ask for confirmation; add --yes")
+        raise StopError("nothing was changed, because there is no terminal to ask for confirmation; add --yes")
     try:
         answer = input(f"{question} Type yes: ")
     except EOFError:
         answer = ""
     if answer.strip().lower() != "yes":
-        raise StopError("nothing was removed, because the answer was not yes")
+        raise StopError("nothing was changed, because the answer was not yes")

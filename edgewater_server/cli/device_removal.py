@@ -6,30 +6,36 @@ Guarantees: both show what they would remove, and change nothing without a confi
 from __future__ import annotations
 
 import argparse
-import glob
-import heapq
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
-from edgewater.errors import RejectError, SettingsError, StopError, quote_value
+from edgewater.errors import SettingsError, StopError
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.shared_files.import_folders import DeletionNote, find_import_folders, noting_deletion
 from edgewater.text.name_patterns import is_pattern, make_matcher
 from edgewater.text.plurals import count_of
-from edgewater.text.suggestions import find_closest_name
-from edgewater.text.tables import escape_text
 from edgewater_server.cli.device_lifecycle import collect_live_devices
+from edgewater_server.cli.device_periods import (
+    add_period_arguments,
+    check_order,
+    describe_selection,
+    find_local_zone,
+    has_conditions,
+    print_counts,
+    print_largest_counts,
+    print_local_period,
+    resolve_devices,
+    suggest_device,
+)
 from edgewater_server.cli.device_registry import add_subcommand
-from edgewater_server.cli.device_selection import select_devices
 from edgewater_server.status.reader import open_stack_lake
-from lake.devices.selector import parse_selector
 from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 
 if TYPE_CHECKING:
@@ -38,8 +44,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_removal_commands"]
 
-_NAMES_SHOWN = 10
-_TIME_FORMATS = "a date or time such as 2026-03-01 or 2026-03-01T08:00Z, today, yesterday, or an age such as 2h"
+_TIME_FORMATS = "a time such as 2026-03-01T08:00Z, an age such as 2h, or a day in UTC: 2026-03-01, today or yesterday"
 
 
 def add_removal_commands(commands: Any) -> None:
@@ -53,22 +58,7 @@ def add_removal_commands(commands: Any) -> None:
         "  edgewater devices delete-readings pump-7 --name 'level_[0-9]*'\n"
         "  edgewater devices delete-readings 'message-*'\n",
     )
-    delete.add_argument(
-        "devices",
-        nargs="+",
-        metavar="device",
-        help="ids, patterns with *, ? and [0-9], and conditions such as site=north",
-    )
-    delete.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {_TIME_FORMATS}")
-    delete.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
-    delete.add_argument(
-        "--name",
-        dest="names",
-        action="append",
-        default=[],
-        metavar="PATTERN",
-        help="delete only the readings with this name or pattern; may be repeated",
-    )
+    add_period_arguments(delete, _TIME_FORMATS, "delete only the readings with this name or pattern; may be repeated")
 
     erase = add_subcommand(
         commands,
@@ -98,15 +88,16 @@ def _delete_readings(arguments: argparse.Namespace) -> int:
     with open_stack_lake(arguments.dir) as lake:
         snapshot = lake.snapshot(merged=False)
         counts = count_period_rows(snapshot, period)
-        subject = _describe_selection(period, arguments.devices)
+        subject = describe_selection(period, arguments.devices)
+        print_local_period(period, find_local_zone(arguments.dir))
         if not counts and not listed_devices:
-            print(f"There are no rows of {subject}.{_suggest_device(snapshot, period.devices[0])}")
+            print(f"There are no rows of {subject}.{suggest_device(snapshot, period.devices[0])}")
             return 0
 
         _print_selected_names(snapshot, period, arguments.devices, listed_devices)
         if counts:
             print(f"Rows of {subject}:")
-            _print_counts(counts)
+            print_counts(counts)
         confirm("Delete them?", arguments.yes)
 
         deleted_at_us = time.time_ns() // 1000
@@ -123,9 +114,9 @@ def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
     from lake.devices.period_deletion import DevicePeriod
     from lake.timestamps import parse_time_option
 
-    devices = _resolve_devices(arguments.dir, arguments.devices)
+    devices = resolve_devices(arguments.dir, arguments.devices)
     names = tuple(arguments.names)
-    has_only_patterns = all(map(is_pattern, devices)) and not _has_conditions(arguments.devices)
+    has_only_patterns = all(map(is_pattern, devices)) and not has_conditions(arguments.devices)
     if arguments.start is None and arguments.end is None and (names or has_only_patterns):
         return DevicePeriod(devices, names=names)
     if arguments.start is None or arguments.end is None:
@@ -133,39 +124,13 @@ def _parse_selection(arguments: argparse.Namespace) -> DevicePeriod:
 
     now = datetime.now(UTC)
     start, end = parse_time_option(arguments.start, now, "--from"), parse_time_option(arguments.end, now, "--to")
-    if start >= end:
-        raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
+    check_order(start, end)
     return DevicePeriod(devices, start, end, names)
-
-
-def _has_conditions(words: list[str]) -> bool:
-    return any("=" in word for word in words)
-
-
-def _resolve_devices(directory: Path, words: list[str]) -> tuple[str, ...]:
-    """Return the names and patterns that the lake can match. Conditions are replaced by the devices that meet them."""
-    if _has_conditions(words):
-        with open_stack_lake(directory) as lake:
-            selected = select_devices(directory, lake.snapshot(), words)
-        return tuple(map(glob.escape, selected))  # The name of an entry in the registry may look like a pattern.
-
-    # Here `all` is only a device's name. The whole fleet must be asked for with '*'.
-    return tuple(name for word in words for name in parse_selector([word]).names or (check_device_or_child(word),))
-
-
-def _describe_selection(period: DevicePeriod, words: list[str]) -> str:
-    text = (" " if _has_conditions(words) else ", ").join(words)
-    if period.names:
-        text += f" with the name {' or '.join(period.names)}"
-    if period.start is not None and period.end is not None:
-        text += f" from {_format_time(period.start)} to {_format_time(period.end)}"
-    return escape_text(text)
 
 
 def _print_selected_names(
     snapshot: InternalSnapshot, period: DevicePeriod, words: list[str], listed_devices: Sequence[str]
 ) -> None:
-    """Print what the patterns match. Names with the most rows come first, since they are the likeliest mistakes."""
     from lake.devices.period_deletion import count_by_name
 
     matches = {}
@@ -176,11 +141,7 @@ def _print_selected_names(
         matches["reading name"] = count_by_name(snapshot, period, "name")
 
     for noun, counts in matches.items():
-        print(f"This selects {count_of(len(counts), noun)}, with these numbers of rows:")
-        largest = heapq.nsmallest(_NAMES_SHOWN, counts.items(), key=lambda item: (-item[1], item[0]))
-        _print_counts({escape_text(name): count for name, count in largest})
-        if len(counts) > len(largest):
-            print(f"  and {len(counts) - len(largest):,} more, with at most {largest[-1][1]:,} each")
+        print_largest_counts(noun, counts)
 
 
 def _build_import_notes(period: DevicePeriod) -> list[DeletionNote]:
@@ -203,9 +164,9 @@ def _erase(arguments: argparse.Namespace) -> int:
         snapshot = lake.snapshot(merged=False)
         if counts := count_device_rows(snapshot, device):
             print(f"Rows of {device}:")
-            _print_counts(counts)
+            print_counts(counts)
         else:
-            print(f"No table has rows of {device}, but the message log may.{_suggest_device(snapshot, device)}")
+            print(f"No table has rows of {device}, but the message log may.{suggest_device(snapshot, device)}")
         if children := _list_children(snapshot, device):
             print(f"{device} is the gateway of {count_of(len(children), 'child', 'children')}, whose rows stay.")
         confirm(f"Erase {device}? This cannot be undone.", arguments.yes)
@@ -281,18 +242,3 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
         f"its certificate or password, if it has one (`edgewater ca revoke {device}`); the CA keeps the name"
     )
     return remains
-
-
-def _format_time(moment: datetime) -> str:
-    return moment.isoformat(" ").replace("+00:00", "Z")
-
-
-def _suggest_device(snapshot: InternalSnapshot, device: str) -> str:
-    closest = find_closest_name(device, snapshot.devices())
-    return f" Did you mean {quote_value(closest)}?" if closest and closest != device else ""
-
-
-def _print_counts(counts: Mapping[str, int]) -> None:
-    width = max(map(len, counts))
-    for table, count in counts.items():
-        print(f"  {table:<{width}}  {count:>11,}")

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.cli.parser import Parser
 from edgewater.text.escaping import escape_text
+from edgewater_server.cli.device_correction import add_correction_command
 from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
 from edgewater_server.cli.device_registry import add_registry_commands, add_subcommand
 from edgewater_server.cli.device_removal import add_removal_commands
@@ -76,6 +77,7 @@ def add_devices_command(parser: Parser) -> None:
 
     add_registry_commands(commands)
     add_lifecycle_commands(commands)
+    add_correction_command(commands)
     add_removal_commands(commands)
     add_support_command(commands)
 

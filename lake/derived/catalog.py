@@ -22,6 +22,7 @@ __all__ = [
     "find_job_id",
     "find_owners",
     "find_reader_kinds",
+    "find_readers",
     "find_view_zone",
     "sort_by_dependency",
 ]
@@ -113,18 +114,23 @@ def find_owners(catalog: Iterable[CatalogEntry]) -> dict[str, CatalogEntry]:
     return {entry.name: entry for entry in catalog if entry.kind in _OWNED_KINDS}
 
 
-def find_reader_kinds(catalog: Iterable[CatalogEntry], tables: Iterable[str]) -> set[Kind]:
-    """Return the kinds of the engine's tables that read one of `tables`, directly or through views and other tables."""
+def find_readers(catalog: Iterable[CatalogEntry], tables: Iterable[str]) -> list[CatalogEntry]:
+    """Return the entries that read one of `tables`, directly or through views and other tables."""
     unvisited = [*catalog]
     pending = [*tables]
-    kinds: set[Kind] = set()
+    readers = []
     while pending:
         table = pending.pop()
-        readers = [entry for entry in unvisited if entry.reads_table(table)]
+        direct_readers = [entry for entry in unvisited if entry.reads_table(table)]
         unvisited = [entry for entry in unvisited if not entry.reads_table(table)]
-        kinds.update(entry.kind for entry in readers if entry.kind in _OWNED_KINDS)
-        pending += [entry.name for entry in readers]
-    return kinds
+        readers += direct_readers
+        pending += [entry.name for entry in direct_readers]
+    return readers
+
+
+def find_reader_kinds(catalog: Iterable[CatalogEntry], tables: Iterable[str]) -> set[Kind]:
+    """Return the kinds of the engine's tables among the readers of `tables`."""
+    return {entry.kind for entry in find_readers(catalog, tables) if entry.kind in _OWNED_KINDS}
 
 
 def find_view_zone(catalog: Iterable[CatalogEntry], name: str) -> str:

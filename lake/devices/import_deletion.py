@@ -32,6 +32,7 @@ from lake.commits import open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.devices.completeness import DEFAULT_JOB
+from lake.devices.corrections import CorrectionRecord, list_corrected_keys, read_records
 from lake.devices.live_readings import LakeLiveReadings
 from lake.location import locate_lake
 from lake.tables.minute_view import MINUTE_US
@@ -149,10 +150,11 @@ class LakeImportedRows(LakeLiveReadings):
         snapshot = self._lake.snapshot(held=False)
         steps = {entry.name for entry in self._list_steps(snapshot)} & {*snapshot.tables}
 
+        corrections = read_records(snapshot, (item.device for item in ranges))
         work: dict[str, list[RowPredicate]] = {}
         for table in sorted({item.table for item in ranges} & {*snapshot.tables}):
             selected = {item: kept for item, kept in ranges.items() if item.table == table}
-            rows = _drop_kept_rows(_read_rows(snapshot, table, [*selected]), selected)
+            rows = _drop_kept_rows(_read_rows(snapshot, table, [*selected]), selected, corrections)
             if not rows.num_rows:
                 continue
 
@@ -245,7 +247,9 @@ def _read_rows(snapshot: InternalSnapshot, table: str, ranges: Sequence[RowRange
     return snapshot.query(sql, [*parameters, _encode_ranges(ranges)]).arrow()
 
 
-def _drop_kept_rows(rows: pa.Table, ranges: Mapping[RowRange, Counter[RowKey]]) -> pa.Table:
+def _drop_kept_rows(
+    rows: pa.Table, ranges: Mapping[RowRange, Counter[RowKey]], corrections: Mapping[str, Sequence[CorrectionRecord]]
+) -> pa.Table:
     kept: dict[tuple[str, str], Counter[RowKey]] = {}
     for item, counts in ranges.items():
         if counts:
@@ -254,13 +258,22 @@ def _drop_kept_rows(rows: pa.Table, ranges: Mapping[RowRange, Counter[RowKey]]) 
     if not kept or not rows.num_rows:
         return rows
 
+    # The importer knows a row as it was sent, even if `devices correct-readings` has changed it since.
+    sent_keys: dict[tuple[str, str, RowKey], list[RowKey]] = {}
+    for (tag, device), counts in kept.items():
+        for key in counts if device in corrections else ():
+            for corrected_key in list_corrected_keys(corrections[device], key):
+                sent_keys.setdefault((tag, device, corrected_key), []).append(key)
+
     tags, devices, *columns = (rows[name].to_pylist() for name in ("tag", "device", "name", "time", "value"))
     is_deleted = []
     for tag, device, key in zip(tags, devices, build_row_keys(*columns), strict=True):
         remaining = kept.get((tag, device))
-        if remaining and remaining[key] > 0:
-            remaining[key] -= 1
-            is_deleted.append(False)
+        for sent_key in (*sent_keys.get((tag, device, key), ()), key):
+            if remaining and remaining[sent_key] > 0:
+                remaining[sent_key] -= 1
+                is_deleted.append(False)
+                break
         else:
             is_deleted.append(True)
     return rows.filter(pa.array(is_deleted))

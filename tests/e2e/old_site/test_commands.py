@@ -43,7 +43,7 @@ WRITING = {
     "dashboards": "import",
     "dead-letters": "discard replay",
     "deployments": "rollback pause resume remove",
-    "devices": "set import replace remove delete-readings erase",
+    "devices": "set import replace remove correct-readings delete-readings erase",
     "functions": "new",
     "imports": "undo",
     "jobs": "new run rerun rename delete",

@@ -18,6 +18,8 @@ from edgewater.protocol import columns, wire
 from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
 from edgewater.system.shared_files.import_folders import DeletionNote, noting_deletion
+from lake.devices.corrections import Correction
+from lake.devices.period_correction import correct_period
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
 from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
@@ -37,6 +39,20 @@ def test_identical_readings_are_skipped_and_stay_until_both_imports_are_undone(h
     assert levels(harness) == [(2, 2), (3, 3), (4, 4)]
     assert harness.undo(1) is None
     assert harness.undo(2) == (3, 0, 0)
+    assert levels(harness) == []
+
+
+def test_undo_keeps_corrected_readings_that_another_import_has_too(tmp_path: Path) -> None:
+    harness = ImportHarness(tmp_path)
+    run(harness, write(harness, "a.csv", {1: 1, 2: 2, 3: 3, 4: 4}))
+    run(harness, write(harness, "b.csv", {2: 2, 3: 3, 5: 5}))
+    harness.run_worker()
+    for correction in (Correction(shift=10, new_name="depth"), Correction(new_name="level")):
+        correct_period(harness.lake, DevicePeriod("pump"), correction, allows_repeat=False)
+
+    harness.undo(1)
+    assert levels(harness) == [(2, 12), (3, 13), (5, 15)]
+    harness.undo(2)
     assert levels(harness) == []
 
 

@@ -1,0 +1,129 @@
+"""Select readings by device, name and period, and preview them, for `delete-readings` and `correct-readings`."""
+
+from __future__ import annotations
+
+import argparse
+import glob
+import heapq
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.names import check_device_or_child
+from edgewater.settings.project import find_settings_file, read_project_timezone
+from edgewater.text.plurals import count_of
+from edgewater.text.suggestions import find_closest_name
+from edgewater.text.tables import escape_text
+from edgewater_server.cli.device_selection import select_devices
+from edgewater_server.status.reader import open_stack_lake
+from lake.devices.selector import parse_selector
+
+if TYPE_CHECKING:
+    from lake.devices.period_deletion import DevicePeriod
+    from lake.internal_snapshot import InternalSnapshot
+
+__all__ = [
+    "NAMES_SHOWN",
+    "add_period_arguments",
+    "check_order",
+    "describe_selection",
+    "find_local_zone",
+    "has_conditions",
+    "print_counts",
+    "print_largest_counts",
+    "print_local_period",
+    "resolve_devices",
+    "suggest_device",
+]
+
+NAMES_SHOWN = 10
+
+
+def add_period_arguments(parser: argparse.ArgumentParser, time_formats: str, name_help: str) -> None:
+    parser.add_argument(
+        "devices",
+        nargs="+",
+        metavar="device",
+        help="ids, patterns with *, ? and [0-9], and conditions such as site=north",
+    )
+    parser.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {time_formats}")
+    parser.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
+    parser.add_argument("--name", dest="names", action="append", default=[], metavar="PATTERN", help=name_help)
+
+
+def find_local_zone(directory: Path) -> str:
+    """Return the zone in which the user sees times: the project's, or else the console's, or else UTC."""
+    from edgewater.settings.display import load_timezone
+
+    file = find_settings_file(None, directory)
+    return read_project_timezone(file) or load_timezone(file) or "UTC"
+
+
+def check_order(start: datetime, end: datetime) -> None:
+    if start >= end:
+        raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
+
+
+def has_conditions(words: list[str]) -> bool:
+    return any("=" in word for word in words)
+
+
+def resolve_devices(directory: Path, words: list[str]) -> tuple[str, ...]:
+    """Return the names and patterns that the lake can match. Conditions are replaced by the devices that meet them."""
+    if has_conditions(words):
+        with open_stack_lake(directory) as lake:
+            selected = select_devices(directory, lake.snapshot(), words)
+        return tuple(map(glob.escape, selected))  # The name of an entry in the registry may look like a pattern.
+
+    # Here `all` is only a device's name. The whole fleet must be asked for with '*'.
+    return tuple(name for word in words for name in parse_selector([word]).names or (check_device_or_child(word),))
+
+
+def describe_selection(period: DevicePeriod, words: list[str]) -> str:
+    text = (" " if has_conditions(words) else ", ").join(words)
+    if period.names:
+        text += f" with the name {' or '.join(period.names)}"
+    if period.start is not None:
+        text += f" from {_format_time(period.start)}"
+    if period.end is not None:
+        text += f" to {_format_time(period.end)}"
+    return escape_text(text)
+
+
+def print_local_period(period: DevicePeriod, timezone: str) -> None:
+    """Outside UTC, print the period as charts and `edgewater query` show it."""
+    from lake.timestamps import format_time_option
+
+    bounds = [
+        f"{word} {format_time_option(moment, timezone).replace('T', ' ')}"
+        for word, moment in (("from", period.start), ("to", period.end))
+        if moment is not None
+    ]
+    if bounds and timezone != "UTC":
+        print(f"In {timezone}, the period is {' '.join(bounds)}.")
+
+
+def print_largest_counts(noun: str, counts: Mapping[str, int]) -> None:
+    """Print what a pattern matches. Names with the most rows come first, since they are the likeliest mistakes."""
+    print(f"This selects {count_of(len(counts), noun)}, with these numbers of rows:")
+    largest = heapq.nsmallest(NAMES_SHOWN, counts.items(), key=lambda item: (-item[1], item[0]))
+    print_counts({escape_text(name): count for name, count in largest})
+    if len(counts) > len(largest):
+        print(f"  and {len(counts) - len(largest):,} more, with at most {largest[-1][1]:,} each")
+
+
+def print_counts(counts: Mapping[str, int]) -> None:
+    width = max(map(len, counts))
+    for table, count in counts.items():
+        print(f"  {table:<{width}}  {count:>11,}")
+
+
+def suggest_device(snapshot: InternalSnapshot, device: str) -> str:
+    closest = find_closest_name(device, snapshot.devices())
+    return f" Did you mean {quote_value(closest)}?" if closest and closest != device else ""
+
+
+def _format_time(moment: datetime) -> str:
+    return moment.isoformat(" ").replace("+00:00", "Z")
