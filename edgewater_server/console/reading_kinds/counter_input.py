@@ -8,14 +8,15 @@ Elsewhere, and for an undeclared counter, the ends of a *stretch* stand for the 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from edgewater_server.console.devices.local_days import LocalDays
 from lake.derived.hours_definition import find_minutes_cutoff
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
-from .counter_hours import HOUR_S, NeededHours, build_change_count, build_event_test
+from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds
+from .counter_hours import NeededHours
 from .macro_input import Reading, Series, round_down, select_minutes, select_numbers, select_partials
 from .periods import Period, format_time
 
@@ -28,48 +29,52 @@ _HOUR = f"epoch_us(minute) // {HOUR_S}000000"
 
 
 def select_counter_rows(
-    snapshot: InternalSnapshot, hours: Mapping[Reading, NeededHours], period: Period, margin: int | None
+    snapshot: InternalSnapshot, hours: Mapping[Reading, NeededHours], period: Period, needs: RuleNeeds
 ) -> str:
-    """Return a SELECT of the numbers in `hours`. With a `margin`, that many changes around each event are complete."""
+    """Return a SELECT of the numbers that a rule needs from the counters' `hours`."""
     series = Series(list(hours))
-    start_s = max(min(item.all[0] for item in hours.values()) * HOUR_S, find_minutes_cutoff(snapshot) / 1e6)
-    end_s = (max(item.all[-1] for item in hours.values()) + 1) * HOUR_S
-    all_hours = _select_hour_list({reading: item.all for reading, item in hours.items()})
-    partials = f"""FROM ({select_partials(series, start_s, end_s)})
-        WHERE (device, name, {_HOUR}) IN ({all_hours})"""
+    start_s = max(min(item.detailed[0] for item in hours.values()) * HOUR_S, find_minutes_cutoff(snapshot) / 1e6)
+    end_s = (max(item.detailed[-1] for item in hours.values()) + 1) * HOUR_S
+    detailed = _select_items({reading: item.detailed for reading, item in hours.items()}, "BIGINT")
+    partials = f"FROM ({select_partials(series, start_s, end_s)}) WHERE (device, name, {_HOUR}) IN ({detailed})"
 
     is_inside = f"minute >= {format_time(period.start_s)} AND minute < {format_time(period.end_s)}"
     stretch = f"{round_down('minute', str(_choose_stretch(snapshot, period)))}, {is_inside}"
-    if margin is None:
+    if not needs.is_exact:
         return select_numbers(series, select_minutes(partials, stretch, _ONLY_RISES), (start_s, end_s), _HAS_FALL)
 
-    eventful_hours = _select_hour_list({reading: item.eventful for reading, item in hours.items()})
-    marked = _mark_margins(partials, eventful_hours, margin)
-    minutes = select_minutes(marked, stretch, f"{_ONLY_RISES} AND NOT is_near")
-    return select_numbers(series, minutes, (start_s, end_s), "bool_or(is_near)")
+    eventful = _select_items({reading: item.eventful for reading, item in hours.items()}, "BIGINT")
+    minutes = select_minutes(_mark_margins(partials, eventful, needs), stretch, f"{_ONLY_RISES} AND NOT is_near")
+    numbers = select_numbers(series, minutes, (start_s, end_s), "bool_or(is_near)")
+
+    # No edge and no event is next to a sample, so its time within the hour does not matter.
+    samples = _select_items({reading: item.samples for reading, item in hours.items()}, "DOUBLE[]")
+    return f"""FROM ({numbers}) UNION ALL BY NAME
+        SELECT device, name, to_timestamp((item[1] + 0.5) * {HOUR_S}) AS ts, item[2] AS value FROM ({samples})"""
 
 
-def _select_hour_list(hours: Mapping[Reading, list[int]]) -> str:
+def _select_items(lists: Mapping[Reading, Sequence[object]], item_type: str) -> str:
+    """Return a SELECT of `device`, `name`, and each `item` of their list of numbers."""
     # A text is parsed much faster than a list of thousands of literals.
     rows = ", ".join(
-        f"({quote_literal(device)}, {quote_literal(name)}, '{numbers}')" for (device, name), numbers in hours.items()
+        f"({quote_literal(device)}, {quote_literal(name)}, '{items}')" for (device, name), items in lists.items()
     )
-    return f"SELECT device, name, unnest(hours::BIGINT[]) FROM (VALUES {rows}) listed(device, name, hours)"
+    return f"SELECT device, name, unnest(items::{item_type}[]) AS item FROM (VALUES {rows}) lists(device, name, items)"
 
 
-def _mark_margins(partials: str, eventful_hours: str, margin: int) -> str:
-    """Return a SELECT of the `partials` with `is_near`, which is true within `margin` changes of an event."""
-    in_order = "WINDOW series AS (PARTITION BY device, name ORDER BY first_ts)"
+def _mark_margins(partials: str, eventful_hours: str, needs: RuleNeeds) -> str:
+    """Return a SELECT of the `partials` with `is_near`, which is true within the margin of an event."""
+    in_order = "WINDOW series AS (PARTITION BY device, name ORDER BY at_s)"
     has_fall = '"first" <> "min" OR "last" <> "max" OR lag("max") OVER series > "min"'
     # The rise over skipped hours would look like a leap.
-    has_leap = f"{build_event_test('series')} AND (device, name, {_HOUR}) IN ({eventful_hours})"
-    steps = f"""SELECT *, "max" - coalesce(lag("max") OVER series, "min") AS rise,
-            {build_change_count("series")} AS changes
-        FROM ({partials}) {in_order}"""
-    judged = f"""SELECT *, sum(changes) OVER series AS place, {has_fall} OR ({has_leap}) AS is_event
+    has_event = f"({needs.is_event}) AND (device, name, {_HOUR}) IN ({eventful_hours})"
+    steps = f"SELECT *, {STEP_COLUMNS} FROM (SELECT *, epoch(first_ts) AS at_s FROM ({partials})) {in_order}"
+    judged = f"""SELECT *, (sum(changes) OVER series)::BIGINT AS place,
+            ({has_fall} OR ({has_event})) IS TRUE AS is_event
         FROM ({steps}) {in_order}"""
+    reach = needs.margin + 2  # The event's own minute has up to two changes.
     return f"""SELECT *, bool_or(is_event) OVER (
-            PARTITION BY device, name ORDER BY place RANGE BETWEEN {margin} PRECEDING AND {margin} FOLLOWING) AS is_near
+            PARTITION BY device, name ORDER BY place RANGE BETWEEN {reach} PRECEDING AND {reach} FOLLOWING) AS is_near
         FROM ({judged})"""
 
 

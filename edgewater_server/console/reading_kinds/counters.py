@@ -18,7 +18,8 @@ from lake.devices.reading_settings import CounterRestarts
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
-from .counter_hours import MARGINS, query_needed_hours
+from .counter_events import RULE_NEEDS
+from .counter_hours import query_needed_hours
 from .counter_input import select_counter_rows
 from .macro_input import CONTEXT_S, Reading, Series, select_counter_columns
 from .periods import Period, Window, format_time, list_windows, query_rows
@@ -96,12 +97,12 @@ def _select_input(
         return select_counter_columns(snapshot, series, period), until_s
 
     edges_s = [*(window.start_s for window in windows), period.end_s]
-    needed = query_needed_hours(snapshot, series, period, edges_s, MARGINS[rule])
+    needed = query_needed_hours(snapshot, series, period, edges_s, RULE_NEEDS[rule])
     until_s = {reading: hours.until_s for reading, hours in needed.items()}
-    with_numbers = {reading: hours for reading, hours in needed.items() if hours.all}
+    with_numbers = {reading: hours for reading, hours in needed.items() if hours.detailed}
     if not with_numbers:
         return "", until_s
-    return select_counter_rows(snapshot, with_numbers, period, MARGINS[rule] if rule else None), until_s
+    return select_counter_rows(snapshot, with_numbers, period, RULE_NEEDS[rule]), until_s
 
 
 def _build_sql(numbers: str, period: Period, every: str, restarts: CounterRestarts | None) -> str:

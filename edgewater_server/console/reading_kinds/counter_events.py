@@ -1,0 +1,81 @@
+"""What each rule of `counter_increase` must see of a counter, as conditions on hours or minutes.
+
+An *event* is a step that a rule may judge: a fall, a leap, or a number that is not finite. The rule looks at the
+changes around it, which are its *margin*. Anywhere else the counter only rises, and a few of its readings are enough.
+
+The SQL refers to the window `series` and to the columns `at_s`, `min` and `max`. Conditions also need STEP_COLUMNS.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from lake.devices.reading_settings import CounterRestarts
+from lake.query.macros.counter_rule import NEIGHBORS
+
+__all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds"]
+
+HOUR_S = 3600
+STEP_COLUMNS = """"max" - coalesce(lag("max") OVER series, "min") AS rise,
+    ("min" <> "max")::INT + (lag("max") OVER series < "min" IS TRUE)::INT AS changes"""
+"""The rise since the previous row, and the least number of changes that it took."""
+
+_FALLS = 'NOT isfinite("min" + "max") OR lag("max") OVER series > "min"'
+_PREVIOUS_RISE = "lag(CASE WHEN rise > 0 THEN rise END IGNORE NULLS) OVER series"
+_LEAPS = f'rise > abs("max" - rise) / 100 OR rise > 100 * coalesce({_PREVIOUS_RISE}, 0)'
+
+_RECORD = 'max("max") OVER (series ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)'
+_LEAPS_TO_RECORD = f'"max" - coalesce({_RECORD}, "min") > least(abs("max") / 100, 500 * {_PREVIOUS_RISE})'
+
+_DOUBLES = 'rise > greatest("max" - rise, 0)'
+_RECENT_RECORD = f'max("max") OVER (series RANGE BETWEEN {5 * HOUR_S} PRECEDING AND 1 PRECEDING)'
+_RETURNS = f'lag("max") OVER series < {_RECENT_RECORD} AND "max" >= {_RECENT_RECORD}'
+
+
+@dataclass(frozen=True, slots=True)
+class RuleNeeds:
+    """The input that one rule needs.
+
+    Attributes:
+        is_event: The condition that a row has an event, or follows a fall.
+        margin: The number of changes that are needed on each side of an event.
+        hourly_changes: The changes that are assumed in an hour whose numbers differ. Only one is certain.
+        before_s: How long before a period an event matters, even if its margin does not reach the period.
+        after_s: How long after a period an event matters.
+        is_displaced: The condition that a row may lie in a dip. The whole dip matters, however long it is.
+        is_lifted: The condition that a row may begin a spike, which any later fall can end.
+        sample_s: How often a reading is needed while the counter only rises, or 0 if that does not matter.
+        is_exact: Whether every reading of a margin is needed. Otherwise the ends of short stretches are enough.
+    """
+
+    is_event: str
+    margin: int
+    hourly_changes: str = "1"
+    before_s: int = 0
+    after_s: int = 2 * HOUR_S
+    is_displaced: str = "false"
+    is_lifted: str = "false"
+    sample_s: int = 0
+    is_exact: bool = True
+
+
+RULE_NEEDS = {
+    # An hour counts for at most two changes, so this margin includes the day on each side of a fall.
+    None: RuleNeeds(f"{_FALLS} OR {_LEAPS}", margin=2 * NEIGHBORS + 8, is_exact=False),
+    CounterRestarts.NEVER: RuleNeeds(
+        f"{_FALLS} OR {_LEAPS}",
+        margin=NEIGHBORS + 4,
+        # Neighbours further than three hours away only refine a pace, which is compared with wide tolerances.
+        hourly_changes='least(greatest("count" // 5, 1), 12)',
+        is_displaced=f'"min" < {_RECORD}',
+        is_lifted=_LEAPS_TO_RECORD,
+    ),
+    CounterRestarts.DAILY: RuleNeeds(
+        f"{_FALLS} OR {_DOUBLES} OR ({_RETURNS})",
+        margin=2,
+        before_s=72 * HOUR_S,
+        after_s=42 * HOUR_S,
+        sample_s=4 * HOUR_S,
+    ),
+}
+"""The needs of each value of `restarts`."""
