@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 from collections import Counter
@@ -86,6 +87,11 @@ def by_device(items):
     return {item["device"]: item for item in items}
 
 
+def list_final_values(rows):
+    """Return the numbers of one series. Of those with equal times, the last one counts."""
+    return list({row["ts"]: row["value"] for row in rows if "value" in row}.values())
+
+
 def get_uses(counter, key):
     return {key(datetime.fromtimestamp(bar["from"], ZoneInfo(ZONE))): bar["use"] for bar in counter["bars"]}
 
@@ -107,7 +113,9 @@ def test_bars_and_totals_of_untidy_meters_are_their_real_use(tmp_path, seed, sta
 
     for device, history in histories.items():
         total = pytest.approx(sum(history.used.values()), abs=0.01)
-        assert by_device(totals["values"])[device]["use"] == {"total": total, "unknown_s": 0, "is_estimated": False}
+        use = by_device(totals["values"])[device]["use"]
+        has_fall = any(later < earlier for earlier, later in itertools.pairwise(list_final_values(history.rows)))
+        assert use == {"total": total, "unknown_s": 0, "is_estimated": False, "is_guessed": has_fall}, device
 
         # What a meter counted during a glitch at midnight may belong to either day.
         monthly = get_uses(by_device(months["counters"])[device], lambda at: at.month)
@@ -173,7 +181,7 @@ def test_use_outside_of_the_readings_is_unknown_and_no_use_is_zero(tmp_path) -> 
 def test_total_is_an_estimate_if_its_range_ends_in_an_outage(tmp_path) -> None:
     write(tmp_path, make_rows("meter", "energy", [(0, 100), (HOUR_S, 101), (21 * HOUR_S, 141)]))
     (total,) = query(tmp_path, [TOTAL], 0, 11 * HOUR_S)
-    assert total["values"][0]["use"] == {"total": 21, "unknown_s": 0, "is_estimated": True}
+    assert total["values"][0]["use"] == {"total": 21, "unknown_s": 0, "is_estimated": True, "is_guessed": False}
 
 
 def test_bars_outlive_the_raw_rows_and_are_unknown_once_the_minutes_have_expired(tmp_path) -> None:
