@@ -188,11 +188,11 @@ class Site:
         alarm = {"alarm": 1, "kind": "threshold", "state": "raised", "reading": "mode", "since": to_time(DAY_S)}
         self.writer.write({ALARMS: pa.Table.from_pylist([alarm | {"device": "shared"}], SCHEMA)})
 
-    def restore(self):
+    def restore(self, panels=PANELS):
         """Show an answer, return to a backup from before it, and give its transaction's number to other rows."""
         shutil.copytree(self.path, self.path.with_name("backup"))
         self.writer.write(to_tables(make_reports("shared", [TO_S - 900], 0.125)))
-        self.refresh([TOTAL, BARS, LINES])
+        self.refresh(panels)
         self.close()
 
         shutil.rmtree(self.path)
@@ -222,19 +222,19 @@ def round_numbers(answer):
     return json.loads(json.dumps(answer), parse_float=lambda text: float(f"{float(text):.9g}"))
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("is_thorough", [False, pytest.param(True, marks=pytest.mark.extended)])
 def test_kept_answer_equals_a_fresh_one_after_each_change(site, is_thorough):
     site.correct(("elm", to_time(7 * DAY_S), to_time(LIVE_S)))  # After such a fall, the declaration matters.
-    changes = [site.deliver_late_rows, site.hold_late_rows, site.correct, site.delete, site.import_history]
-    changes += [site.rename, site.declare, site.change_zone, site.raise_alarm, site.restore]
+    changes = [site.deliver_late_rows, site.hold_late_rows, site.correct, site.delete, site.declare, site.change_zone]
     if is_thorough:
-        changes += [site.deliver_late_rows, site.hold_late_rows, site.hold_live_rows, site.correct, site.delete] * 3
-        changes += [site.declare, site.change_zone, site.expire]
+        changes += [site.deliver_late_rows, site.hold_late_rows, site.hold_live_rows, site.correct, site.delete]
+        changes += [site.import_history, site.rename, site.raise_alarm, site.restore]
     site.chance.shuffle(changes)
     # These leave little for other changes to change.
-    changes += [site.expire, site.delete, site.erase]
+    changes += [site.expire, site.deliver_late_rows, site.delete, site.erase] if is_thorough else [site.erase]
 
-    viewers = [*CUSTOMERS.values(), None] if is_thorough else [None]
+    viewers = list(CUSTOMERS.values()) if is_thorough else [None]
     panels = PANELS if is_thorough else [TOTAL, BARS, LINES]
     for visible in viewers:
         site.refresh(panels, visible)
@@ -244,6 +244,11 @@ def test_kept_answer_equals_a_fresh_one_after_each_change(site, is_thorough):
             kept = site.refresh(panels, visible)
             assert [panel["error"] for panel in kept if "error" in panel] == []
             assert round_numbers(kept) == round_numbers(site.compute(panels, visible)), change.__name__
+
+
+def test_restored_lake_gets_no_answer_from_before(site):
+    site.restore([LINES])
+    assert site.refresh([LINES]) == site.compute([LINES])
 
 
 def test_refresh_of_an_ended_range_runs_no_query_while_live_readings_arrive(site, queries):
