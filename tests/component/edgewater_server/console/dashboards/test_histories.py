@@ -190,7 +190,9 @@ class Site:
 
     def restore(self, panels=PANELS):
         """Show an answer, return to a backup from before it, and give its transaction's number to other rows."""
+        self.close()
         shutil.copytree(self.path, self.path.with_name("backup"))
+        self._open()
         self.writer.write(to_tables(make_reports("shared", [TO_S - 900], 0.125)))
         self.refresh(panels)
         self.close()
