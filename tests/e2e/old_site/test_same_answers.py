@@ -15,7 +15,20 @@ from python_calamine import CalamineWorkbook
 
 import lake
 from tests.support.old_site.project import CUSTOMERS, EDITOR, PASSWORD, VIEWER
-from tests.support.old_site.truth import BOILER, DAY, HOUR, METERS, PRESS, ZONE, day_of, start_of, summarize
+from tests.support.old_site.truth import (
+    BOILER,
+    DAY,
+    HOUR,
+    INVERTER,
+    METERS,
+    PRESS,
+    REPLACEMENT_AGE,
+    YIELDS,
+    ZONE,
+    day_of,
+    start_of,
+    summarize,
+)
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
@@ -274,6 +287,34 @@ def test_customers_dashboard_has_their_true_figures_or_says_what_is_unknown(ways
         assert total["use"]["unknown_s"] > 0
     else:
         assert total["use"]["total"] == pytest.approx(truth.increase(meter, "energy", *period))
+
+
+@pytest.mark.parametrize("user", [VIEWER, "oak"])
+@pytest.mark.parametrize("period_name", ["yesterday", "last month", "end of the readings"])
+def test_panels_of_declared_counters_have_the_true_yields_despite_glitches(ways, period_name, user):
+    truth = ways.site.truth
+    start, end = period = find_period(truth, period_name)
+    chart, *totals = ways.get(user, "dashboard-data", period, id=ways.site.dashboards["Solar"]).json()["panels"]
+    expected = [truth.daily_yields[day] for day in truth.daily_yields if start <= start_of(day) < end]
+
+    assert sorted(counter["name"] for counter in chart["counters"]) == sorted(YIELDS)
+    for counter in chart["counters"]:
+        assert [bar["use"] for bar in counter["bars"]] == pytest.approx(expected), counter["name"]
+        assert not any(bar["is_guessed"] for bar in counter["bars"])
+
+    has_replacement = start <= start_of(truth.today - REPLACEMENT_AGE * DAY) <= end
+    for restarts, panel in zip(YIELDS.values(), totals, strict=True):
+        (item,) = panel["values"]
+        assert (item["device"], item["use"]["total"]) == (INVERTER, pytest.approx(sum(expected)))
+        assert (item["use"]["unknown_s"] > 0) == (has_replacement and restarts == "never")
+
+
+def test_other_customer_sees_nothing_of_the_declared_counters(ways):
+    period = find_period(ways.site.truth, "last month")
+    ways.get("oak", "dashboard-data", period, id=ways.site.dashboards["Solar"])
+    chart, *totals = ways.get("elm", "dashboard-data", period, id=ways.site.dashboards["Solar"]).json()["panels"]
+    assert not chart.get("counters")
+    assert [panel["values"] for panel in totals] == [[], []]
 
 
 def test_pages_show_a_customer_what_has_expired(ways, tmp_path):

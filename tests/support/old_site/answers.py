@@ -14,9 +14,11 @@ from tests.support.old_site.truth import (
     BOILER,
     DAY,
     HOUR,
+    INVERTER,
     METERS,
     PRESS,
     TOO_HOT,
+    YIELDS,
     Reading,
     day_of,
     round_down,
@@ -114,6 +116,17 @@ def _check_stored_macro(site: OldSite) -> None:
     assert dict(rows) == pytest.approx(expected, abs=1e-6)
 
 
+def _check_declared_counters(site: OldSite) -> None:
+    first_day = site.truth.today - RETENTION["readings_1m"] + 2 * DAY
+    expected = {day: amount for day, amount in site.truth.daily_yields.items() if first_day <= day < site.truth.today}
+    for name, restarts in YIELDS.items():
+        minutes = f"SELECT device, name, minute AS ts, max AS value FROM readings_1m WHERE name = '{name}'"
+        period = f"since := '{first_day}', until := '{site.truth.today}'"
+        uses = f"counter_increase(({minutes}), '1 day', {period}, restarts := '{restarts}')"
+        rows = site.query(f"SELECT window_start::DATE AS day, increase FROM {uses} WHERE device = ?", [INVERTER])
+        assert dict(rows) == pytest.approx(expected), name
+
+
 def _check_steps(site: OldSite) -> None:
     temperatures = site.truth.select(name="temperature")
     spikes = sorted((row.device, row.ts, row.value) for row in temperatures if row.value > TOO_HOT)
@@ -143,6 +156,7 @@ CHECKS: dict[str, Callable[[OldSite], None]] = {
     "final query": _check_final_query,
     "views with macros": _check_views_with_macros,
     "stored macro": _check_stored_macro,
+    "declared counters": _check_declared_counters,
     "steps": _check_steps,
     "alarms": _check_alarms,
     "devices": _check_devices,

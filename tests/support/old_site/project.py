@@ -4,7 +4,20 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.old_site.truth import BOILER, DAY, GATEWAY, HOUR, METERS, PRESS, ROOM, TOO_COLD, TOO_HOT, ZONE
+from tests.support.old_site.truth import (
+    BOILER,
+    DAY,
+    GATEWAY,
+    HOUR,
+    INVERTER,
+    METERS,
+    PRESS,
+    ROOM,
+    TOO_COLD,
+    TOO_HOT,
+    YIELDS,
+    ZONE,
+)
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 
@@ -15,12 +28,13 @@ ALARM_FILE, INVOICE_FILE, SPIKE_FILE = "alarms.jsonl", "invoices.jsonl", "spikes
 
 PASSWORD = "plum kettle north"  # noqa: S105 - for tests
 EDITOR, VIEWER = "anna", "victor"
-CUSTOMERS = {"oak": (BOILER, METERS[0]), "elm": (METERS[1], ROOM)}
+CUSTOMERS = {"oak": (BOILER, INVERTER, METERS[0]), "elm": (METERS[1], ROOM)}
 """The devices of each limited viewer, whose name is that of their site."""
 
 REGISTRY = {
     "*": {
         "energy.kind": "counter",
+        "energy.restarts": "never",
         "energy.unit": "kWh",
         "parts.kind": "counter",
         "rejects.kind": "counter",
@@ -30,6 +44,11 @@ REGISTRY = {
     GATEWAY: {"name": "Gateway", "site": "works", "label.link": "cellular"},
     METERS[0]: {"name": "Heat pump", "site": "oak"},
     METERS[1]: {"name": "Heat pump", "site": "elm"},
+    INVERTER: {
+        "site": "oak",
+        **{f"{name}.kind": "counter" for name in YIELDS},
+        **{f"{name}.restarts": restarts for name, restarts in YIELDS.items()},
+    },
     BOILER: {"name": "Hall 2", "site": "oak", "label.kind": "gas", "temperature.high": f"{TOO_HOT:g}"},
     PRESS: {"site": "works"},
     ROOM: {"site": "elm"},
@@ -55,6 +74,15 @@ DASHBOARDS = [
             {"kind": "state", "reading": "state"},
             {"kind": "total", "reading": "parts"},
             {"kind": "sql", "sql": "FROM daily_temperatures WHERE day >= $from AND day < $to ORDER BY ALL"},
+        ],
+    },
+    {
+        "version": 5,
+        "name": "Solar",
+        "shared": True,
+        "panels": [
+            {"kind": "chart", "readings": [*YIELDS], "every": "day"},
+            *({"kind": "total", "reading": name} for name in YIELDS),
         ],
     },
 ]

@@ -10,7 +10,7 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from datetime import UTC, date, datetime, time, timedelta
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -22,6 +22,12 @@ BATCH_PERIOD = 12 * HOUR
 
 GATEWAY, BOILER, PRESS, ROOM = "gw-1", "boiler-1", "press-1", "room-1"
 METERS = ("gw-1~meter-1", "gw-1~meter-2")
+INVERTER = "gw-1~inverter"
+"""It sends its lifetime total and its daily counter, both in Wh, with the glitches of real inverters."""
+YIELDS = {"yield_total": "never", "yield_today": "daily"}
+"""The inverter's readings, and when each restarts."""
+REPLACEMENT_AGE = 20
+"""In the night that began the day so many days ago, the inverter was replaced, and its total fell."""
 IMPORTED = ("cellar", "tank")
 """The cellar's file was imported in the first days, and the tank's a few days ago."""
 TOO_HOT = 90.0
@@ -34,6 +40,10 @@ HOT_AGES = (360, 180, 33, 11, 0)
 """The boiler was too hot for a few hours in the day that ended so many days ago."""
 
 _STATES = ("RUN", "RUN", "RUN", "FAULT", "BREAK")
+_DAYLIGHT = (time(6), time(20))
+_GLITCH_TIME = time(11)
+_GLITCHES = ((0,), (), (0.5, 0, 0), (), (200,), ())
+"""For the days in turn, the factors by which the inverter's first readings after _GLITCH_TIME are wrong."""
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -83,6 +93,8 @@ class Truth:
         """The readings of each device and name in the order of time, whether or not they have expired."""
         self.vibration: list[Reading] = []
         """The column `rms` of the press's own stream."""
+        self.daily_yields: dict[date, float] = defaultdict(float)
+        """What the inverter really produced on each day."""
 
         self._random = random.Random(seed)
         self._add_meters()
@@ -91,6 +103,7 @@ class Truth:
         self._add_room()
         self._add_imported("cellar", "humidity", self.start, self.start + 2 * DAY)
         self._add_imported("tank", "level", end - 9 * DAY, end - 6 * DAY)
+        self._add_inverter()
         self.series = dict(self.series)
 
     @property
@@ -174,6 +187,28 @@ class Truth:
             for meter in METERS:
                 totals[meter] += self._draw(1, 3)
                 self._add(meter, "energy", ts, totals[meter])
+
+    def _add_inverter(self) -> None:
+        total = 31_000_000.0
+        for day, moments in groupby(self._list_times(13), day_of):
+            times = list(moments)
+            if day == self.today - REPLACEMENT_AGE * DAY:
+                total = 2_000_000.0  # The other inverter was not new.
+
+            # A glitch can be told from a change only with readings on both sides of it.
+            is_surrounded = day_of(self.start) + DAY < day < self.today
+            glitch = _GLITCHES[day.toordinal() % len(_GLITCHES)] if is_surrounded else ()
+            late_times = [ts for ts in times if ts.astimezone(ZONE).time() >= _GLITCH_TIME]
+            factors = dict(zip(late_times, glitch, strict=False))
+
+            for ts in times:
+                is_light = _DAYLIGHT[0] <= ts.astimezone(ZONE).time() < _DAYLIGHT[1]
+                is_first = (INVERTER, "yield_total") not in self.series
+                produced = self._draw(400, 900) if is_light and not is_first else 0
+                total += produced
+                self.daily_yields[day] += produced
+                self._add(INVERTER, "yield_total", ts, total * factors.get(ts, 1))
+                self._add(INVERTER, "yield_today", ts, self.daily_yields[day] * factors.get(ts, 1))
 
     def _add_boiler(self) -> None:
         hot_starts = [self.end - age * DAY - 20 * HOUR for age in HOT_AGES]
