@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from lake.devices.reading_settings import CounterRestarts
 from lake.query.macros.counter_rule import NEIGHBORS
 
-__all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds"]
+__all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds", "build_doubling_test"]
 
 HOUR_S = 3600
 STEP_COLUMNS = """"max" - coalesce(lag("max") OVER series, "min") AS rise,
@@ -30,6 +30,12 @@ _LEAPS_TO_RECORD = f'"max" - coalesce({_RECORD}, "min") > least(abs("max") / 100
 _DOUBLES = 'rise > greatest("max" - rise, 0)'
 _RECENT_RECORD = f'max("max") OVER (series RANGE BETWEEN {5 * HOUR_S} PRECEDING AND 1 PRECEDING)'
 _RETURNS = f'lag("max") OVER series < {_RECENT_RECORD} AND "max" >= {_RECENT_RECORD}'
+
+
+def build_doubling_test(window: str) -> str:
+    """Return the condition that a row must stay, because leaving out a run of such rows could make a step double."""
+    before, after = (f'floor(log2(greatest({step}("max") OVER {window}, 1e-300)))' for step in ("lag", "lead"))
+    return f"{before} <> {after}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +80,7 @@ RULE_NEEDS = {
         f"{_FALLS} OR {_DOUBLES} OR ({_RETURNS})",
         margin=2,
         before_s=72 * HOUR_S,
-        after_s=42 * HOUR_S,
+        after_s=50 * HOUR_S,
         sample_s=4 * HOUR_S,
     ),
 }

@@ -19,7 +19,7 @@ from lake.derived.hours_definition import find_minutes_cutoff, is_hours_name_tak
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.schema import HOURS, STORED_HOURS
 
-from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds
+from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds, build_doubling_test
 from .macro_input import CONTEXT_S, Reading, Series, select_partials
 from .periods import Period, query_rows
 
@@ -96,10 +96,12 @@ def _judge_hours(hours: str, needs: RuleNeeds) -> str:
                 AND lead("min") OVER series = "min" AND lead("max") OVER series = "max" AS is_idle
         FROM ({hours}) {in_order}"""
     assumed = f"""(steps.changes + if("min" = "max", 0, {needs.hourly_changes} - 1))::BIGINT"""
+    is_due = f"at_s // {needs.sample_s} > before_s // {needs.sample_s} OR {build_doubling_test('series')}"
     return f"""SELECT device, name, at_s, before_s, after_s, "max", is_idle, {assumed} AS changes,
             (sum({assumed}) OVER series)::BIGINT AS place,
             ({needs.is_event}) IS TRUE AS is_event,
-            ({needs.is_displaced}) IS TRUE AS is_displaced, ({needs.is_lifted}) IS TRUE AS is_lifted
+            ({needs.is_displaced}) IS TRUE AS is_displaced, ({needs.is_lifted}) IS TRUE AS is_lifted,
+            {is_due if needs.sample_s else "false"} AS may_be_sample
         FROM ({steps}) steps {in_order}"""
 
 
@@ -108,7 +110,6 @@ def _build_sql(hours: str, period: Period, edges_s: Sequence[int], needs: RuleNe
     is_settled = "NOT is_displaced AND (at_s < lifted_s OR lifted_s IS NULL)"
     # This includes the hours of the last reading before an edge and of the first one after it.
     is_at_edge = f"edge_s < coalesce(after_s + {HOUR_S}, edge_s + 1)"
-    is_sample = f"at_s // {needs.sample_s} > before_s // {needs.sample_s}" if needs.sample_s else "false"
     return f"""
         WITH judged AS MATERIALIZED ({_judge_hours(hours, needs)}),
         lifts AS (SELECT device, name, min(at_s) FILTER (is_lifted) AS lifted_s FROM judged GROUP BY ALL),
@@ -124,7 +125,7 @@ def _build_sql(hours: str, period: Period, edges_s: Sequence[int], needs: RuleNe
             FROM judged JOIN bounds USING (device, name)
             WHERE is_event AND place + {needs.margin} >= first_place AND (at_s <= last_s OR last_s IS NULL)
         ), chosen AS (
-            SELECT *, {is_sample} AND place >= first_place AND (at_s <= last_s OR last_s IS NULL) AS is_sample,
+            SELECT *, may_be_sample AND place >= first_place AND (at_s <= last_s OR last_s IS NULL) AS is_sample,
                 ((device, name, place) IN (FROM margins) AND is_idle IS NOT TRUE)
                     OR ({is_at_edge}) IS TRUE AS is_detailed
             FROM judged JOIN bounds USING (device, name)

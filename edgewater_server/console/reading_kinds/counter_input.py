@@ -15,7 +15,7 @@ from lake.derived.hours_definition import find_minutes_cutoff
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
-from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds
+from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds, build_doubling_test
 from .counter_hours import NeededHours
 from .macro_input import Reading, Series, round_down, select_minutes, select_numbers, select_partials
 from .periods import Period, format_time
@@ -44,7 +44,8 @@ def select_counter_rows(
         return select_numbers(series, select_minutes(partials, stretch, _ONLY_RISES), (start_s, end_s), _HAS_FALL)
 
     eventful = _select_items({reading: item.eventful for reading, item in hours.items()}, "BIGINT")
-    minutes = select_minutes(_mark_margins(partials, eventful, needs), stretch, f"{_ONLY_RISES} AND NOT is_near")
+    is_calm = f"{_ONLY_RISES} AND NOT is_near AND NOT ({build_doubling_test('stretch')})"
+    minutes = select_minutes(_mark_margins(partials, eventful, needs), stretch, is_calm)
     numbers = select_numbers(series, minutes, (start_s, end_s), "bool_or(is_near)")
 
     # No edge and no event is next to a sample, so its time within the hour does not matter.
