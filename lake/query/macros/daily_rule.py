@@ -2,18 +2,18 @@
 
 The rule does not read the clock, so it works for any hour of the reset and in any zone. These terms are used:
 
-- A *change* is a span in which the value changes. A *jump* is a change that falls, or that more than doubles the
-  value, which is a *leap*. A fall to below half of the value is *deep*.
-- A *disturbance* is a run of jumps with no ordinary rise between them. It begins at a *level* and ends at an *outcome*.
+- A *change* is a span in which the value changes. A *leap* is a change that more than doubles the value.
+- A *jump* is a fall, a leap, a rise that the next change undoes, or the *return* to the value before a recent fall.
+- A *disturbance* is a run of jumps that belong together. It begins at a *level* and ends at an *outcome*.
 
-Ordinary rises always count. A disturbance whose outcome is far below its level is a restart, however many steps it has.
-Any other one with a fall may be a glitch, or a reset with much use after it. It is taken for the reset unless there is
-evidence against that. The main evidence is another deep fall less than a day away. A glitch counts its net rise.
+Ordinary rises always count. A disturbance that leaves the counter below half of its level is a restart, however many
+steps it has. If the counter leaps back, it was a glitch, or a reset with much use after it. It is taken for the reset
+unless there is evidence against that, above all a restart less than a day away. A glitch counts its net rise.
 
 Guarantees: a verdict on the time from a to b uses only the readings from b - max_gap to a + max_gap, which the planner
 relies on. Disturbances do not overlap, so the rises between two restarts add up to the difference of the readings.
 
-Limits: the work is a few sorts. No row is compared with a number of neighbours, and only jumps are judged.
+Limits: the work is a few sorts, even if every other reading falls.
 """
 
 # ruff: noqa: S608 - the SQL is put together from constants
@@ -31,24 +31,27 @@ _SHORTEST_DAY_US = 23 * _HOUR_US
 _LONGEST_DAY_US = 25 * _HOUR_US
 _LINK_US = 4 * _HOUR_US
 """Two jumps belong together only if both lie within this time."""
-_LONGEST_US = _LONGEST_DAY_US - 2 * _LINK_US
+_MARGIN_US = 2 * _LINK_US
+"""The readings within this time of a disturbance decide where it begins and ends."""
+_LONGEST_US = _LONGEST_DAY_US - _MARGIN_US
 """The longest disturbance of which both ends can be seen from within it, with the shortest `max_gap`."""
 _REACH_US = f"coalesce({GAP_US}, {1000 * 365 * _LONGEST_DAY_US})"
+_SERIES = "series AS (PARTITION BY device, name ORDER BY start_us)"
 
 GAP_IS_TOO_SHORT = f"{GAP_US} < {_LONGEST_DAY_US}"
 """The condition that `max_gap` is shorter than the time from one reset to the next can be."""
 
 # A reset from above half of `rollover` looks like an overflow, but the counter was not about to reach the modulus.
 _OVERFLOWS = f"""
-    wraps AND coalesce(rollover::DOUBLE - value <= 10 * (value - lag(value) OVER series)
-        AND epoch_us(next_ts) - epoch_us(lag(ts) OVER series) <= {_LONGEST_DAY_US}, false)"""
+    wraps AND coalesce(rollover::DOUBLE - value <= 4 * (value - lag(value) OVER series)
+        AND epoch_us(next_ts) - epoch_us(lag(ts) OVER series) <= {_LINK_US}, false)"""
+# A tolerance of 0.1 does not excuse a reset from 0.1 to 0.
+_IS_FALL = "is_fall OR (glitches AND next_value < least(value, value / 2))"
 
-# A reset from 0.1 to 0 is not excused by a tolerance of 0.1.
 _SPANS = f"""
     SELECT * REPLACE (CASE WHEN wraps THEN rise WHEN is_fall THEN next_value ELSE next_value - value END AS rise)
     FROM (
-        SELECT * REPLACE (
-                {_OVERFLOWS} AS wraps, is_fall OR (glitches AND next_value < least(value, value / 2)) AS is_fall),
+        SELECT * REPLACE ({_OVERFLOWS} AS wraps, {_IS_FALL} AS is_fall),
             epoch_us(lead(next_ts) OVER series) AS next_reading_us,
             epoch_us(first_value(ts) OVER (series RANGE to_microseconds({_LONGEST_US}) PRECEDING)) AS recorded_since_us
         FROM ({COUNTER_SPANS}) WINDOW series AS (PARTITION BY device, name ORDER BY ts))"""
@@ -59,36 +62,52 @@ _CHANGES = """
         NOT wraps AND (is_fall OR next_value > greatest(value, 2 * value)) AS is_abrupt
     FROM counter_daily_spans WHERE glitches AND next_ts IS NOT NULL AND next_value <> value"""
 
-_DEEP_FALL = "if(is_fall AND next_value < value / 2, {start_us: start_us, end_us: end_us, level: value}, NULL)"
-_JUMPS = f"""
-    SELECT *, lag({_DEEP_FALL} IGNORE NULLS) OVER series AS earlier_fall,
-        lead({_DEEP_FALL} IGNORE NULLS) OVER series AS later_fall,
-        lag(if(is_abrupt, start_us, NULL) IGNORE NULLS) OVER series AS earlier_jump_us
-    FROM (
-        SELECT *, row_number() OVER series AS number,
-            max(if(is_fall, value, NULL)) OVER (series RANGE {_LINK_US} PRECEDING) AS lost_level,
-            value < lost_level AND next_value >= lost_level AND end_us - start_us <= {_LINK_US} AS is_return,
-            lag({{start_us: start_us, rise: next_value - value, is_abrupt: is_abrupt}}) OVER series AS previous,
-            lead({{start_us: start_us, end_us: end_us, value: next_value, is_fall: is_fall}}) OVER series AS following
-        FROM ({_CHANGES}) WINDOW series AS (PARTITION BY device, name ORDER BY start_us)
-        QUALIFY is_abrupt OR is_return)
-    WINDOW series AS (PARTITION BY device, name ORDER BY start_us)"""
+# A dip can begin in several falls, of which the first is the highest. It can also follow a spike, which is higher yet.
+_RECENTLY = f"(series RANGE {_LINK_US} PRECEDING)"
+_CHANGES_IN_CONTEXT = f"""
+    SELECT *, row_number() OVER series AS number,
+        max(if(is_fall, value, NULL)) OVER {_RECENTLY} AS highest_lost,
+        last_value(if(is_fall, value, NULL) IGNORE NULLS) OVER {_RECENTLY} AS last_lost,
+        lag({{start_us: start_us, rise: next_value - value, is_abrupt: is_abrupt}}) OVER series AS previous,
+        lead({{start_us: start_us, end_us: end_us, rise: next_value - value, is_abrupt: is_abrupt}})
+            OVER series AS following
+    FROM ({_CHANGES}) WINDOW {_SERIES}"""
 
+_IS_RETURN = f"""
+    ((value < highest_lost AND highest_lost <= next_value) OR (value < last_lost AND last_lost <= next_value))
+    AND end_us - start_us <= {_LINK_US}"""
+_IS_UNDONE = f"""
+    following.is_abrupt AND following.end_us - start_us <= {_LINK_US} AND next_value > 1.01 * value
+    AND -following.rise BETWEEN (next_value - value) / 2 AND (next_value - value) * (1 + 1e-9)"""
+_JUMPS = f"""
+    SELECT *, coalesce({_IS_RETURN}, false) AS is_return FROM ({_CHANGES_IN_CONTEXT})
+    WHERE is_abrupt OR is_return OR ({_IS_UNDONE})"""
+
+# A return that holds for a second reading has ended its dip.
+_FOLLOWS_DIRECTLY = """
+    number = lag(number) OVER series + 1 AND NOT (lag(is_return) OVER series AND start_us > lag(end_us) OVER series)"""
 # The counter can rise within a dip or on top of a spike, so ordinary rises do not separate a jump from its undoing.
 _UNDOES_LEAP = """
-    next_value < value / 2 AND lag(value) OVER series > 0 AND next_value >= lag(value) OVER series
-    AND lag(next_value - value) OVER series >= value / 2"""
+    next_value > 0 AND value - next_value BETWEEN value / 2 AND lag(next_value - value) OVER series * (1 + 1e-9)"""
 _CONTINUES = f"""
-    end_us - lag(start_us) OVER series <= {_LINK_US}
-    AND (number = lag(number) OVER series + 1 OR is_return OR ({_UNDOES_LEAP}))"""
+    end_us - lag(start_us) OVER series <= {_LINK_US} AND (({_FOLLOWS_DIRECTLY}) OR is_return OR ({_UNDOES_LEAP}))"""
+
+# Many inverters are silent from dusk until their reset or until dawn, so a fall in a long span is dated near its end.
+_FALL = f"""{{
+    span: span_number, start_us: start_us, end_us: end_us,
+    not_before_us: greatest(start_us, end_us - {2 * _HOUR_US})}}"""
+_DEEP_FALL = f"if(is_fall AND next_value < value / 2, {_FALL}, NULL)"
 
 _GROUPED_JUMPS = f"""
-    SELECT *, count(*) FILTER (continues IS NOT TRUE) OVER series AS disturbance,
-        last_value(if(continues, NULL, value) IGNORE NULLS) OVER series AS level
+    SELECT *, count(*) FILTER (continues IS NOT TRUE) OVER (series ROWS UNBOUNDED PRECEDING) AS disturbance,
+        last_value(if(continues, NULL, value) IGNORE NULLS) OVER (series ROWS UNBOUNDED PRECEDING) AS level
     FROM (
-        SELECT *, {_CONTINUES} AS continues
-        FROM ({_JUMPS}) WINDOW series AS (PARTITION BY device, name ORDER BY start_us))
-    WINDOW series AS (PARTITION BY device, name ORDER BY start_us ROWS UNBOUNDED PRECEDING)"""
+        SELECT *, {_CONTINUES} AS continues,
+            lag(if(is_abrupt, start_us, NULL) IGNORE NULLS) OVER series AS earlier_jump_us,
+            lag({_DEEP_FALL} IGNORE NULLS) OVER series AS earlier_fall,
+            lead({_DEEP_FALL} IGNORE NULLS) OVER series AS later_fall
+        FROM ({_JUMPS}) WINDOW {_SERIES})
+    WINDOW {_SERIES}"""
 
 
 def _pick(aggregate: str, *columns: str) -> str:
@@ -96,33 +115,42 @@ def _pick(aggregate: str, *columns: str) -> str:
     return ", ".join(f"{aggregate}({column}, span_number) AS {column}" for column in columns)
 
 
-# A fall from below the level begins within a dip. Of the others, the lowest is not the end of a spike if any is not.
+# The closing value is the day's last. A fall from below the level begins in a dip, and the higher ones end spikes.
 _DISTURBANCES = f"""
-    SELECT device, name, disturbance, min(number) AS first_number, max(number) AS last_number,
+    SELECT device, name, min(number) AS first_number, max(number) AS last_number,
         min(span_number) AS first_span, max(span_number) AS last_span, min(start_us) AS start_us, max(end_us) AS end_us,
         any_value(level) AS level, arg_max(next_value, span_number) AS outcome, max(next_value) AS highest,
-        min(next_value) FILTER (is_fall) AS lowest, max(next_value - value) AS largest_leap,
-        count_if(is_fall) AS falls, count_if(next_value < value / 2) AS deep_falls,
-        min(value) FILTER (is_fall AND value >= level) AS closing_value,
-        min({{span: span_number, start_us: start_us, end_us: end_us}}) FILTER (is_fall) AS first_fall,
-        max({{span: span_number, start_us: start_us, end_us: end_us, value: next_value}}) FILTER (is_fall) AS last_fall,
-        {_pick("arg_min_null", "previous", "earlier_fall", "earlier_jump_us", "recorded_since_us")},
+        min(next_value) FILTER (is_fall) AS lowest, max(next_value - value) AS largest_rise,
+        min(value) FILTER (is_fall AND value >= level) AS closing_value, count_if(next_value < value / 2) AS deep_falls,
+        min({_FALL}) FILTER (is_fall) AS first_fall, max({_FALL}) FILTER (is_fall) AS last_fall,
+        {_pick("arg_min_null", "previous", "earlier_jump_us", "earlier_fall", "recorded_since_us")},
         {_pick("arg_max_null", "following", "later_fall", "next_reading_us")}
     FROM ({_GROUPED_JUMPS}) GROUP BY device, name, disturbance"""
+
+_IS_TOO_LONG = f"last_span > first_span AND end_us - start_us > {_LONGEST_US}"
+_IS_DEEP = "lowest < closing_value / 2"
+_STAYS_LOW = "lowest < level / 2 AND (outcome < level / 2 OR largest_rise <= level / 4)"
+_PLAIN_RESTART = f"""if({_STAYS_LOW} AND NOT ({_IS_TOO_LONG}), {{
+    from_us: start_us - {_MARGIN_US}, to_us: end_us + {_MARGIN_US}, level: level,
+    not_before_us: first_fall.not_before_us, end_us: last_fall.end_us}}, NULL)"""
 
 # Whatever lies beyond the reach becomes NULL here, so the verdicts below cannot use it.
 _EVIDENCE = f"""
     SELECT * REPLACE (
         if(previous.start_us >= earliest_us, previous, NULL) AS previous,
-        if(earlier_fall.start_us >= earliest_us, earlier_fall, NULL) AS earlier_fall,
+        if(earlier_restart.from_us >= earliest_us, earlier_restart, NULL) AS earlier_restart,
         if(earlier_jump_us >= earliest_us, earlier_jump_us, NULL) AS earlier_jump_us,
-        if(following.end_us <= latest_us, following, NULL) AS following,
+        if(earlier_fall.start_us >= earliest_us, earlier_fall, NULL) AS earlier_fall,
         if(later_fall.end_us <= latest_us, later_fall, NULL) AS later_fall,
+        if(following.end_us <= latest_us, following, NULL) AS following,
+        if(later_restart.to_us <= latest_us, later_restart, NULL) AS later_restart,
         if(next_reading_us <= latest_us, next_reading_us, NULL) AS next_reading_us)
     FROM (
-        SELECT *, greatest(end_us - {_REACH_US}, start_us - 2 * {_LONGEST_DAY_US}) AS earliest_us,
-            least(start_us + {_REACH_US}, end_us + {_LONGEST_DAY_US}) AS latest_us
-        FROM ({_DISTURBANCES}))"""
+        SELECT *, greatest(end_us - {_REACH_US}, start_us - {2 * _LONGEST_DAY_US}) AS earliest_us,
+            least(start_us + {_REACH_US}, end_us + {2 * _LONGEST_DAY_US}) AS latest_us,
+            lag({_PLAIN_RESTART} IGNORE NULLS) OVER series AS earlier_restart,
+            lead({_PLAIN_RESTART} IGNORE NULLS) OVER series AS later_restart
+        FROM ({_DISTURBANCES}) WINDOW {_SERIES})"""
 
 
 def _is_back_at(level: str) -> str:
@@ -131,59 +159,76 @@ def _is_back_at(level: str) -> str:
 
 def _is_impossible(value: str) -> str:
     """Return the condition that `value` is more than a year of days like today and yesterday."""
-    return f"{value} > 365 * nullif(greatest(level, earlier_fall.level, 0), 0)"
+    return f"{value} > 365 * nullif(greatest(level, earlier_restart.level, 0), 0)"
 
 
 _IS_LONG = f"end_us - start_us > {_LINK_US}"
-_IS_SHALLOW = "lowest >= level / 2"
-_USUAL_STEP = "greatest(level / 4, if(previous.is_abrupt, 0, 2 * previous.rise))"
-_CLIMBS_BACK = f"NOT {_IS_SHALLOW} AND largest_leap <= least(level / 2, {_USUAL_STEP})"
-_STAYS_LOW = f"outcome < level / 2 OR ({_CLIMBS_BACK})"
+_HAS_JUST_BEGUN = f"NOT {_IS_LONG} AND start_us - recorded_since_us < {_HALF_DAY_US}"
+_USUAL_STEP = "1.25 * greatest(if(previous.is_abrupt, 0, previous.rise), if(following.is_abrupt, 0, following.rise), 0)"
+_CLIMBS_BACK = f"""
+    lowest < 0.9 * closing_value AND outcome <> closing_value AND largest_rise > 0
+    AND greatest(lowest, largest_rise) <= {_USUAL_STEP}"""
+_CLIMBED_BEFORE = "outcome < closing_value / 2 AND largest_rise < 0.75 * (closing_value - level)"
 
-# Both times include the spans in which the counter fell, so two real resets are never closer than the shortest day.
+# The times include the spans in which the counter fell, so two real resets are never closer than the shortest day.
+_TO_RESTART_US = "least(first_fall.end_us - earlier_restart.not_before_us, later_restart.end_us - last_fall.start_us)"
+_TO_FALL_US = "least(first_fall.end_us - earlier_fall.not_before_us, later_fall.end_us - last_fall.start_us)"
+# A day after a plain restart, the reset is due, and a dip in the afternoon must not discredit it.
 _IS_SECOND_FALL = f"""
-    first_fall.end_us - earlier_fall.start_us < {_SHORTEST_DAY_US}
-    OR later_fall.end_us - last_fall.start_us < {_SHORTEST_DAY_US}"""
+    if({_TO_RESTART_US} <= {_LONGEST_DAY_US + 2 * _HOUR_US}, {_TO_RESTART_US}, {_TO_FALL_US}) < {_SHORTEST_DAY_US}"""
 # A count that moves in large steps, such as 0, 100, 0, 100, often reaches yesterday's value exactly.
 _IS_COARSE = f"previous.rise > level / 10 AND start_us - previous.start_us <= {_LONGEST_DAY_US}"
 _RETURNS_EXACTLY = f"{_is_back_at('level')} AND ({_IS_COARSE}) IS NOT TRUE"
-_STEPS_BACK = f"lowest >= 0.9 * level AND last_fall.end_us - last_fall.start_us < {_HOUR_US // 2}"
-_HAS_JUST_BEGUN = f"NOT {_IS_LONG} AND start_us - recorded_since_us < {_HALF_DAY_US}"
+_ENDS_SPIKE = f"""
+    (level > 0 AND lowest >= level AND outcome <= 1.25 * level AND highest >= 5 * outcome)
+    OR {_is_impossible("highest")}"""
+_STEPS_BACK = f"lowest >= 0.9 * closing_value AND last_fall.end_us - last_fall.start_us < {_HOUR_US // 2}"
 # A daily counter has fallen or left zero since the day before. One that has not is a lifetime total.
-_IS_TOTAL = f"earlier_jump_us IS NULL AND ({_IS_SHALLOW} OR earliest_us <= start_us - 2 * {_LONGEST_DAY_US})"
+_IS_TOTAL = f"""
+    level > 0 AND earlier_jump_us IS NULL AND (NOT {_IS_DEEP} OR earliest_us <= start_us - {2 * _LONGEST_DAY_US})"""
+# After idle days, nothing tells a spike from use just before the reset.
+_IS_LONE_VALUE = "level <= 0 AND earlier_jump_us IS NULL AND first_fall.span = first_span + 1"
+_IS_FIRST_TOTAL = f"""
+    level <= 0 AND earlier_jump_us IS NULL AND following.rise > 0
+    AND outcome / following.rise > {365 * _LONGEST_DAY_US} / (following.end_us - following.start_us)"""
 
 # The first step of a reset is a disturbance of its own if the readings are hours apart.
 _IS_HALFWAY = f"""
-    last_fall.end_us = following.start_us AND following.value < outcome / 2 AND following.is_fall
+    outcome < level AND following.start_us = last_fall.end_us AND following.is_abrupt AND -following.rise > outcome / 2
     AND following.end_us - following.start_us <= {_HALF_DAY_US}"""
 
-# A dip that lasts for hours was taken for a restart, and its end is a disturbance of its own.
+# A dip that lasts for hours has been taken for a restart, and the leap that ends it is a disturbance of its own.
+_DIP = f"""if((outcome < level / 2 OR ({_CLIMBED_BEFORE})) AND NOT ({_IS_TOO_LONG}), {{
+    last_number: last_number, level: closing_value, outcome: outcome, start_us: start_us, previous: previous,
+    earlier_restart: earlier_restart, earlier_fall: earlier_fall, has_just_begun: {_HAS_JUST_BEGUN}}}, NULL)"""
+_SEEN_FROM_US = f"end_us - {_REACH_US}"
+_BEFORE_DIP_US = f"""
+    CASE WHEN dip.earlier_restart.from_us >= {_SEEN_FROM_US} THEN dip.earlier_restart.not_before_us
+        WHEN dip.earlier_fall.start_us >= {_SEEN_FROM_US} THEN dip.earlier_fall.not_before_us END"""
+_DIP_IS_SECOND_FALL = f"least(end_us - {_BEFORE_DIP_US}, later_restart.end_us - dip.start_us) < {_SHORTEST_DAY_US}"
+_DIP_IS_NOT_COARSE = f"""
+    (dip.previous.rise <= dip.level / 10 AND dip.previous.start_us >= {_SEEN_FROM_US})
+    OR (dip.has_just_begun AND dip.start_us - {_LONGEST_US} >= {_SEEN_FROM_US})"""
 _RESUMES = f"""
-    first_number = dip.last_number + 1 AND dip.outcome < dip.level / 2
-    AND largest_leap >= dip.level / 2 AND outcome >= 0.99 * dip.level
-    AND dip.start_us - {2 * _LINK_US} >= end_us - {_REACH_US} AND dip.length_us <= {_LONGEST_US}
-    AND (end_us - dip.earlier_fall_us < {_SHORTEST_DAY_US}
-        OR ({_is_back_at("dip.level")} AND dip.previous.rise <= dip.level / 10
-            AND dip.previous.start_us >= end_us - {_REACH_US}))"""
-_DIP = """{
-    last_number: last_number, level: level, outcome: outcome, start_us: start_us, length_us: end_us - start_us,
-    earlier_fall_us: earlier_fall.start_us, previous: previous}"""
+    first_number = dip.last_number + 1 AND dip.start_us - {_MARGIN_US} >= {_SEEN_FROM_US}
+    AND outcome >= 0.99 * dip.level AND largest_rise >= dip.level / 2 AND largest_rise > {_USUAL_STEP}
+    AND (({_DIP_IS_SECOND_FALL}) OR ({_is_back_at("dip.level")} AND ({_DIP_IS_NOT_COARSE})))"""
 
+# The first condition that holds decides. A verdict of `use` leaves the rises as they are.
 _VERDICT = f"""
-    CASE WHEN last_span > first_span AND end_us - start_us > {_LONGEST_US} THEN 'unknown'
+    CASE WHEN {_IS_TOO_LONG} THEN 'unknown'
         WHEN {_RESUMES} THEN 'resumed'
         WHEN next_reading_us IS NULL AND {_is_impossible("outcome")} THEN 'unknown'
-        WHEN falls = 0 THEN 'use'
-        WHEN deep_falls > 1 AND last_fall.end_us - first_fall.start_us > {_LINK_US} AND outcome < level / 2
-            THEN 'unknown'
-        WHEN {_IS_HALFWAY} AND outcome < level THEN 'halfway'
-        WHEN {_STAYS_LOW} THEN 'restart'
+        WHEN first_fall IS NULL THEN if({_IS_FIRST_TOTAL}, 'unknown', 'use')
+        WHEN {_STAYS_LOW} AND deep_falls > 2 AND last_fall.end_us - first_fall.start_us > {_LINK_US} THEN 'unknown'
+        WHEN {_IS_HALFWAY} THEN 'halfway'
+        WHEN ({_STAYS_LOW}) OR ({_CLIMBS_BACK}) OR ({_CLIMBED_BEFORE}) THEN 'restart'
         WHEN {_RETURNS_EXACTLY} THEN 'glitch'
-        WHEN {_IS_TOTAL} AND outcome < level THEN 'unknown'
+        WHEN ({_IS_TOTAL} AND outcome < level) OR ({_IS_LONE_VALUE}) THEN 'unknown'
         WHEN {_IS_LONG} AND outcome < 0.9 * level THEN 'restart'
-        WHEN {_IS_SECOND_FALL} OR {_STEPS_BACK} OR {_HAS_JUST_BEGUN} OR {_IS_TOTAL} OR {_is_impossible("highest")}
-            THEN 'glitch'
-        WHEN {_IS_SHALLOW} AND next_reading_us IS NULL THEN 'unknown'
+        WHEN {_IS_SECOND_FALL} OR {_ENDS_SPIKE} OR {_STEPS_BACK} OR {_IS_TOTAL} THEN 'glitch'
+        WHEN {_HAS_JUST_BEGUN} AND (NOT {_IS_DEEP} OR largest_rise >= level * 0.75) THEN 'glitch'
+        WHEN NOT {_IS_DEEP} AND next_reading_us IS NULL THEN 'unknown'
         ELSE 'restart' END"""
 
 _VERDICTS = f"""
@@ -193,7 +238,7 @@ _VERDICTS = f"""
         unnest(generate_series(first_span, last_span)) AS span_number
     FROM (
         SELECT *, {_VERDICT} AS verdict
-        FROM (SELECT *, lag({_DIP}) OVER (PARTITION BY device, name ORDER BY disturbance) AS dip FROM ({_EVIDENCE})))
+        FROM (SELECT *, lag({_DIP}) OVER series AS dip FROM ({_EVIDENCE}) WINDOW {_SERIES}))
     WHERE verdict <> 'use'"""
 
 # Before a restart's first fall, the counter rises to the day's closing value. Its last fall ends at the first use.
