@@ -20,6 +20,9 @@ STEP_COLUMNS = """"max" - coalesce(lag("max") OVER series, "min") AS rise,
     ("min" <> "max")::INT + (lag("max") OVER series < "min" IS TRUE)::INT AS changes"""
 """The rise since the previous row, and the least number of changes that it took."""
 
+_LIKELY_CHANGES = 'least(greatest("count" // 5, 1), 12)'
+"""A meter that reports much more often than it changes gets fewer neighbours, from which only its pace is taken."""
+
 _FALLS = 'NOT isfinite("min" + "max") OR lag("max") OVER series > "min"'
 _PREVIOUS_RISE = "lag(CASE WHEN rise > 0 THEN rise END IGNORE NULLS) OVER series"
 _LEAPS = f'rise > abs("max" - rise) / 100 OR rise > 100 * coalesce({_PREVIOUS_RISE}, 0)'
@@ -71,14 +74,14 @@ RULE_NEEDS = {
     CounterRestarts.NEVER: RuleNeeds(
         f"{_FALLS} OR {_LEAPS}",
         margin=NEIGHBORS + 4,
-        # Neighbours further than three hours away only refine a pace, which is compared with wide tolerances.
-        hourly_changes='least(greatest("count" // 5, 1), 12)',
+        hourly_changes=_LIKELY_CHANGES,
         is_displaced=f'"min" < {_RECORD}',
         is_lifted=_LEAPS_TO_RECORD,
     ),
     CounterRestarts.DAILY: RuleNeeds(
         f"{_FALLS} OR {_DOUBLES} OR ({_RETURNS})",
-        margin=2,
+        margin=3,
+        hourly_changes=_LIKELY_CHANGES,
         before_s=72 * HOUR_S,
         after_s=50 * HOUR_S,
         sample_s=4 * HOUR_S,
