@@ -105,7 +105,7 @@ def _prepare_history(project: Project, days: int) -> None:
 
 def _process_history(project: Project) -> None:
     write_site_files(project.folder, has_history=True)
-    project.run("devices", "set", "meter-*", "energy.kind=counter")
+    project.run("devices", "set", "meter-*", "energy.kind=counter", "energy.restarts=never")
 
     deadline_s = time.monotonic() + _BACKFILL_MAX_S
     with project.up(), lake.open(project.data / "lake") as opened:

@@ -41,6 +41,7 @@ BENCHMARKS = [
     ("pictures.py", [], "every picture has its digest"),
     ("queries.py", [], "both answer the same"),
     ("dashboard.py", [], "every chart has the readings that were written"),
+    ("counter_panels.py", [], "each total is what its meter has used"),
     ("remote_lake.py", [], "each result equals the local lake's"),
     ("small_queries.py", [], "each result equals the release's"),
     ("series_macros.py", [], "each pair has the same result"),

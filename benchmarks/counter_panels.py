@@ -1,0 +1,189 @@
+"""Measure a dashboard with the bars and the totals of twelve meters, beside an earlier release.
+
+    python benchmarks/counter_panels.py [--release f47f83a9] [--python PATH] [--folder KEPT] [--only NAME...]
+    python benchmarks/counter_panels.py --quick
+
+Each meter has a reading a minute, and the zone is Europe/Berlin. Each range is asked of a new console, after a request
+that has loaded its libraries. The figures are the console's CPU time for the range, and its peak memory. This code is
+measured with and without `restarts`. Use `--python` for an installation without pandas, which pyarrow would load.
+The consoles' time limit is lifted, because f47f83a9 exceeds it on a busy machine.
+
+`--folder` keeps the lakes, and uses them again. The exit status is 1 if a total is not what the meter has used.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from benchmarks.support.history import DAY_S, History, Sensor, Times, compute_kwh
+from benchmarks.support.measure import Usage, row, usage
+from benchmarks.support.site_load import find_dashboard, request
+from benchmarks.support.site_project import Project
+from tests.support.ports import free_port
+from tests.support.processes import ROOT
+from tests.support.services.released_wheels import unpacked_release
+from tests.support.wait import DEADLINE_S, until
+
+END_S = int(datetime(2025, 12, 20, 10, 17, tzinfo=UTC).timestamp())
+PANELS = [{"kind": "chart", "readings": ["energy"]}, {"kind": "total", "reading": "energy"}]
+GLITCH_INTERVAL_MINUTES = 14_407
+TOLERANCE = 0.002
+"""A daily counter loses what is used between its last reading and its reset."""
+CONSOLE = """
+import sys
+from edgewater.cli.main import main
+from edgewater_server.console.reading_kinds import periods
+
+periods.TIMEOUT_S = 600
+sys.exit(main(["console", "--port", sys.argv[1]]))
+"""
+
+
+def compute_with_zeros(number: int, at_s: Times) -> Times:
+    """Return a lifetime total that reports a zero about every ten days."""
+    is_glitch = (at_s // 60 + 1000 * number) % GLITCH_INTERVAL_MINUTES == 0
+    return np.where(is_glitch, 0.0, compute_kwh(number, at_s))
+
+
+def compute_since_midnight(number: int, at_s: Times) -> Times:
+    """Return a counter that is reset at 23:00 UTC."""
+    reset_s = (at_s + 3600) // DAY_S * DAY_S - 3600
+    return np.round(compute_kwh(number, at_s) - compute_kwh(number, reset_s), 6)
+
+
+METERS: dict[str, tuple[Callable[[int, Times], Times], str]] = {
+    "lifetime": (compute_kwh, "never"),
+    "glitches": (compute_with_zeros, "never"),
+    "daily": (compute_since_midnight, "daily"),
+}
+"""The values of each kind of meter, and its `restarts`."""
+
+
+def prepare_project(project: Project, kind: str, meters: int, days: int) -> None:
+    """Write the lake and the dashboard, unless an earlier run has."""
+    marker = project.folder / "prepared"
+    if marker.exists():
+        return
+
+    (project.folder / "dashboards").mkdir(parents=True)
+    (project.folder / "edgewater.toml").write_text('[project]\ntimezone = "Europe/Berlin"\n')
+    dashboard = {"version": 4, "name": "Meters", "panels": PANELS}
+    (project.folder / "dashboards" / "meters.json").write_text(json.dumps(dashboard))
+
+    compute, _ = METERS[kind]
+    sensors = [Sensor(f"meter-{number:02}", "energy", 60, partial(compute, number)) for number in range(meters)]
+    History(sensors, days, end_s=END_S + 3600).write(project.data / "lake")
+    project.run("devices", "set", "*", "energy.kind=counter")
+    project.run("dashboards", "import")
+    project.run("lake", "maintain", "--once")
+    marker.touch()
+
+
+@contextlib.contextmanager
+def run_console(project: Project) -> Iterator[tuple[int, int]]:
+    """Run the project's console, and provide its process id and port."""
+    port = free_port()
+    command = [project.python, "-P", "-c", CONSOLE, str(port)]
+    environment = {**os.environ, "PYTHONPATH": str(project.source)}
+    process = subprocess.Popen(command, cwd=project.folder, env=environment, stdout=subprocess.DEVNULL)
+
+    def is_listening() -> bool:
+        assert process.poll() is None, f"the console ended with status {process.returncode}"
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    try:
+        until(is_listening, 3 * DEADLINE_S, "the console")
+        yield process.pid, port
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def query_totals(port: int, start_s: int, end_s: int) -> list[tuple[str, float]]:
+    """Wait for both panels, and return each one's devices and totals."""
+    route = f"/api/dashboard-data?id={find_dashboard(port, 'Meters')}&from={start_s}&to={end_s}"
+    panels = {}
+    while pending := [index for index in range(len(PANELS)) if index not in panels]:
+        answer = request(port, f"{route}&panels={','.join(map(str, pending))}")["panels"]
+        panels |= {index: answer[index] for index in pending if "pending" not in answer[index]}
+
+    if errors := [panel["error"] for panel in panels.values() if panel.get("error")]:
+        sys.exit(f"a panel failed: {errors[0]}")
+    totals = [(item["device"], item["total"]) for item in panels[0]["counters"]]
+    return totals + [(item["device"], item["use"]["total"]) for item in panels[1]["values"]]
+
+
+def measure(project: Project, meters: int, days: int) -> Usage:
+    """Return what the last `days` cost a new console, and check their totals."""
+    start_s = END_S - days * DAY_S
+    with run_console(project) as (pid, port):
+        query_totals(port, 1_000_000_000, 1_000_003_600)
+        before = usage(pid)
+        totals = query_totals(port, start_s, END_S)
+        after = usage(pid)
+
+    if len(totals) != len(PANELS) * meters:
+        sys.exit(f"some meters are missing: {totals}")
+    for device, total in totals:
+        first, last = compute_kwh(int(device.removeprefix("meter-")), np.array([start_s, END_S], float))
+        if abs(total - (last - first)) > TOLERANCE * (last - first):
+            sys.exit(f"{device} has used {last - first} in {days} days, but {project.source} shows {total}")
+    return Usage(after.cpu_s - before.cpu_s, after.peak_mb)
+
+
+def compare(project: Project, release: Project, kind: str, meters: int, ranges: list[int]) -> None:
+    """Print a row for each range of days."""
+    _, restarts = METERS[kind]
+    project.run("devices", "set", "*", f"energy.restarts={restarts}")
+    declared = [measure(project, meters, days) for days in ranges]
+    project.run("devices", "set", "*", "energy.restarts=")
+
+    for days, cost in zip(ranges, declared, strict=True):
+        guessed = measure(project, meters, days)
+        earlier = measure(release, meters, days)
+        cpu_s = cost.cpu_s, guessed.cpu_s, earlier.cpu_s, cost.cpu_s / earlier.cpu_s
+        print(row(kind, days, *cpu_s, cost.peak_mb, guessed.peak_mb, earlier.peak_mb), flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--release", default="f47f83a9", help="the commit with which this code is compared")
+    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the consoles")
+    parser.add_argument("--folder", type=Path, help="keep the lakes here, and use those that are there")
+    parser.add_argument("--only", nargs="+", choices=METERS, default=list(METERS), help="the kinds of meters")
+    parser.add_argument("--days", type=int, nargs="+", default=[1, 30, 365], help="the ranges, of up to 365 days")
+    parser.add_argument("--quick", action="store_true", help="two meters for a few days, to see that it works")
+    arguments = parser.parse_args()
+    meters, history_days, ranges = (2, 8, [6]) if arguments.quick else (12, 400, arguments.days)
+
+    cpu_columns = "CPU s, declared", "undeclared", arguments.release, "ratio, declared"
+    columns = "meters", "days", *cpu_columns, "MB, declared", "undeclared", arguments.release
+    print(f"{row(*columns)}\n{row(*['---'] * len(columns))}")
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as temporary:
+        for kind in arguments.only:
+            folder = (arguments.folder or Path(temporary)).resolve() / f"{kind}-{history_days}-days"
+            project = Project(folder, arguments.python, ROOT)
+            release = Project(folder, arguments.python, unpacked_release(arguments.release))
+            prepare_project(project, kind, meters, history_days)
+            compare(project, release, kind, meters, ranges)
+    print("each total is what its meter has used")
+
+
+if __name__ == "__main__":
+    main()
