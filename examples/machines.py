@@ -21,6 +21,7 @@ job.sql(
     stored=True,
 )
 # Energy per local day from a counter that resets. After a reset, the counter's whole value is new.
+# This takes every fall for a reset. For a meter with glitches, use counter_increase(..., restarts := 'daily').
 job.sql(
     "days",
     """
