@@ -25,6 +25,7 @@ from lake.query.macros.counter_evidence import (
     NEIGHBORS,
     REACH_US,
     SHORT_US,
+    YEAR_US,
     is_impossible_rise,
     is_in_reach,
     is_same_series,
@@ -50,7 +51,7 @@ _STEPS = f"""
 _CHANGES = f"""
     SELECT *, end_us - {REACH_US} AS earliest_us, start_us + {REACH_US} AS latest_us,
         value + (turns - turn) * {_MODULUS} AS before, next_value + turns * {_MODULUS} AS after,
-        falls OR previous_step < 0 OR step > abs(value) / 100 OR rate > 100 * previous_rate AS is_jump
+        falls OR step > abs(value) / 100 OR rate > 100 * previous_rate AS is_jump
     FROM (
         SELECT *, row_number() OVER series AS number,
             if(rollover IS NULL, 0, sum(turn) OVER series) AS turns,
@@ -65,7 +66,7 @@ _EVENTFUL_CHANGES = f"""
         lead(if(falls, number, NULL) IGNORE NULLS) OVER series AS next_fall_number,
         lead(if(falls, -step, NULL) IGNORE NULLS) OVER series AS next_fall_depth
     FROM (
-        SELECT device, name, span_number, number, value, before, after, step, rate, following_rate, falls, is_jump,
+        SELECT device, name, span_number, number, value, before, after, step, rate, falls, is_jump,
             start_us, end_us, earliest_us, latest_us, previous_step, previous_start_us
         FROM lifetime_changes change
             SEMI JOIN (FROM lifetime_changes WHERE falls) fall ON {is_same_series("change", "fall")})
@@ -74,7 +75,7 @@ _EVENTFUL_CHANGES = f"""
 # A total that has left 0 does not go back to it, so no glitch begins there.
 _MAY_BEGIN_GLITCH = f"""
     value <> 0 AND (falls OR (step > 0 AND next_fall_number IS NOT NULL AND (
-        step > abs(value) / 100 OR rate > 100 * following_rate
+        step > abs(value) / 100
         OR (next_fall_number <= number + {NEIGHBORS} AND step >= next_fall_depth / 2))))"""
 
 
@@ -124,20 +125,21 @@ _SUSPECTS = f"""
     UNION ALL BY NAME
     SELECT device, name, {_KIND_OF_STEP} AS kind, number AS first_number, number AS last_number,
         span_number AS first_span, span_number AS last_span, start_us, end_us, earliest_us, latest_us,
-        value, step AS net
+        value, before, step AS net
     FROM lifetime_changes change WHERE kind IS NOT NULL"""
 
 _IS_INSIDE = "near.number BETWEEN first_number AND last_number"
 # A rise that may end another dip or begin another spike says nothing about the meter.
 _IS_ORDINARY = f"""
-    NOT {_IS_INSIDE} AND step > 0 AND step <= 10000 * abs(near.value)
+    NOT {_IS_INSIDE} AND step > 0 AND near.value <> 0
     AND NOT ({is_in_reach("previous_start_us", "suspect")} AND previous_step <= -step / 2)
-    AND NOT ({is_in_reach("following_end_us", "suspect")} AND following_step / step BETWEEN -100 AND -0.5)"""
+    AND NOT ({is_in_reach("following_end_us", "suspect")} AND following_step / step BETWEEN -3 AND -0.5)"""
 
 _SURROUNDINGS = f"""
-    SELECT suspect.* EXCLUDE (neighbor), step, rate, near.after - suspect.before - net AS height,
-        {_IS_INSIDE} AS is_inside, {_IS_ORDINARY} AS is_ordinary,
-        near.number < first_number AS is_earlier,
+    SELECT suspect.* EXCLUDE (neighbor), step, rate, {_IS_INSIDE} AS is_inside, {_IS_ORDINARY} AS is_ordinary,
+        near.number < first_number AS is_earlier, step > abs(near.value) / 100 AS is_large,
+        1000 // greatest(first_number - near.number, near.number - last_number, 1) AS nearness,
+        near.after - suspect.before - net AS height,
         if(is_earlier, near.before > suspect.before, near.after < suspect.before + net) AS refutes_ends,
         if(is_earlier, near.before > first_inside, near.after < first_inside) AS refutes_inside
     FROM (
@@ -148,67 +150,90 @@ _SURROUNDINGS = f"""
 
 
 def _measure_doubt(refutes: str) -> str:
-    """Return the share of the earlier ordinary rises that meet a condition, plus that of the later ones."""
-    return f"""
-        coalesce(avg({refutes}::INT) FILTER (is_ordinary AND is_earlier), 0)
-        + coalesce(avg({refutes}::INT) FILTER (is_ordinary AND NOT is_earlier), 0)"""
+    """Return the share of the earlier ordinary rises that meet a condition, plus that of the later ones.
+
+    The nearest weigh most, since a replacement may lie further out.
+    """
+    shares = [
+        f"coalesce(sum(nearness * {refutes}::INT) FILTER ({side}) / sum(nearness) FILTER ({side}), 0)"
+        for side in ("is_ordinary AND is_earlier", "is_ordinary AND NOT is_earlier")
+    ]
+    return " + ".join(shares)
 
 
-_EVIDENCE = f"""
-    SELECT * EXCLUDE (step, rate, height, is_inside, is_ordinary, is_earlier, refutes_ends, refutes_inside),
-        end_us - start_us AS duration_us, greatest(abs(value), {_MODULUS}) AS level,
-        -min(step) FILTER (is_inside) AS depth,
+_MEASURES = f"""
+    SELECT * EXCLUDE (
+            step, rate, is_inside, is_ordinary, is_earlier, is_large, nearness, height, refutes_ends, refutes_inside),
+        -min(step) FILTER (is_inside) AS depth, -min(step) AS deepest_nearby,
         max(height) FILTER (is_inside) AS overshoot,
         max(step) FILTER (is_inside) AS leap, max(rate) FILTER (is_inside) AS leap_rate,
-        median(rate) FILTER (is_ordinary) AS pace, max(rate) FILTER (is_ordinary) AS top_pace,
+        median(rate) FILTER (is_ordinary) AS pace, max(rate) FILTER (is_ordinary AND NOT is_large) AS top_small_rate,
+        list(struct_pack(step, rate)) FILTER (is_ordinary AND is_large) AS large_rises,
         {_measure_doubt("refutes_ends")} AS doubt_of_ends, {_measure_doubt("refutes_inside")} AS doubt_of_inside
     FROM ({_SURROUNDINGS}) GROUP BY ALL"""
 
+# A leap that a fall nearby may undo does not show how fast the meter can count.
+_EVIDENCE = f"""
+    SELECT *, end_us - start_us AS duration_us, greatest(abs(value), {_MODULUS}) AS level,
+        last_number - first_number < 5 AS is_short,
+        greatest(top_small_rate, list_max([
+            large.rate FOR large IN large_rises
+            IF large.rate <= 100 * pace OR large.step BETWEEN 2 * deepest_nearby AND pace * {2 * YEAR_US}
+        ])) AS top_pace
+    FROM ({_MEASURES})"""
+
 _IS_TINY_FALL = f"(depth <= if(pace IS NULL, level / 1000, least(pace * {HOUR_US}, level / 10)))"
+_IS_TOO_FAST = "net / duration_us > 10 * top_pace"
+_IS_TOO_MUCH = f"{_IS_TOO_FAST} AND net > pace * {MONTH_US}"
 # A new meter passes the old one's level too, but in ordinary steps.
 _RETURNS_ABRUPTLY = f"leap >= depth / 2 OR (duration_us <= {DAY_US} AND leap_rate > 10 * pace)"
-# The good readings between two dips look like a spike, and those between two spikes like a dip.
-# Where the ordinary rises do not decide, as beside a replacement, only a plain dip or a short glitch is believed.
-_HAS_GOOD_ENDS = """
-    CASE WHEN doubt_of_ends > doubt_of_inside THEN false
-        WHEN doubt_of_ends < 0.5 AND doubt_of_inside >= 0.5 THEN true
+# The good readings between two dips look like a spike, and those between two spikes like a dip. The ordinary rises
+# around them tell which level is right. Where they do not, as beside a replacement, only a short glitch is believed.
+_IS_PLAUSIBLE = f"is_short OR (({_IS_TOO_MUCH}) IS NOT TRUE AND (overshoot <= 0 OR duration_us <= {DAY_US}))"
+_HAS_GOOD_ENDS = f"""
+    CASE WHEN doubt_of_ends < 0.25 AND doubt_of_inside >= 0.5 THEN {_IS_PLAUSIBLE}
         WHEN leaves_briefer_level THEN false
-        WHEN doubt_of_ends >= 0.5 THEN overshoot <= 0 OR last_number - first_number = 1
-        ELSE overshoot <= 0 OR last_number - first_number <= 4 END"""
+        WHEN doubt_of_ends < 0.25 THEN is_short
+        WHEN doubt_of_ends < doubt_of_inside THEN is_short AND NOT {_IS_TOO_FAST}
+        ELSE doubt_of_ends = doubt_of_inside AND last_number = first_number + 1 AND NOT {_IS_TOO_FAST} END"""
 _IS_GLITCH = f"kind = 'glitch' AND NOT {_IS_TINY_FALL} AND ({_RETURNS_ABRUPTLY}) AND {_HAS_GOOD_ENDS}"
 
 # Less evidence is needed against a rise from a reading that is doubtful itself.
-_IS_TOO_FAST = "net / duration_us > 10 * top_pace"
 _IS_UNKNOWN = f"""
     CASE kind WHEN 'fall' THEN NOT {_IS_TINY_FALL}
         WHEN 'half turn' THEN NOT {_IS_TINY_FALL} AND (net + {_MODULUS}) / duration_us > 3 * top_pace
         WHEN 'rebound' THEN coalesce({_IS_TOO_FAST} AND net > pace * {SHORT_US}, net > level / 500)
         WHEN 'start' THEN coalesce({_IS_TOO_FAST} AND net > pace * {SHORT_US}, net > 100 AND duration_us <= {SHORT_US})
         WHEN 'rise' THEN {is_impossible_rise("net")}
-        ELSE ({_IS_TOO_FAST} AND net > pace * {MONTH_US}) OR ({is_impossible_rise("net")}) END"""
+        ELSE {_IS_TOO_MUCH} END"""
 _RATE = f"""
     CASE WHEN {_IS_UNKNOWN} THEN NULL
         WHEN kind = 'half turn' AND NOT {_IS_TINY_FALL} THEN (net + {_MODULUS}) / duration_us
         ELSE net / duration_us END"""
 
-# Of the verdicts on a span, the one that includes all others counts. If there is none, they contradict each other.
+# A reading is put on the line of the longest verdict that has it inside. The two spans that meet at a reading agree
+# on that, so they add up even where a dip and a spike overlap.
 _VERDICTS = f"""
     SELECT device, name, span_number,
-        if(max(last_span - first_span) = max(last_span) - min(first_span),
-            arg_max_null(rate, last_span - first_span), NULL) AS rate
+        arg_max(line, (span_number > first_span, last_span - first_span, first_span)) AS opening,
+        arg_max(line, (span_number < last_span, last_span - first_span, first_span)) AS closing
     FROM (
-        SELECT device, name, first_span, last_span, {_RATE} AS rate,
+        SELECT device, name, first_span, last_span, struct_pack(before, start_us, pace, rate := {_RATE}) AS line,
             unnest(generate_series(first_span, last_span)) AS span_number
         FROM ({_EVIDENCE}) WHERE if(kind = 'glitch', {_IS_GLITCH}, net < 0 OR {_IS_UNKNOWN}))
     GROUP BY ALL"""
+_BRIDGED_RISE = """
+    closing.before - opening.before
+    + closing.rate * (epoch_us(next_ts) - closing.start_us) - opening.rate * (epoch_us(ts) - opening.start_us)"""
 
 LIFETIME_SPANS = f"""
     WITH lifetime_spans AS MATERIALIZED ({COUNTER_SPANS}),
         lifetime_changes AS MATERIALIZED ({_CHANGES}),
         lifetime_eventful AS MATERIALIZED ({_EVENTFUL_CHANGES})
     SELECT span.device, span.name, ts, next_ts, false AS is_fall, wraps,
-        CASE WHEN verdict.span_number IS NOT NULL THEN rate * (epoch_us(next_ts) - epoch_us(ts))
-            WHEN wraps OR NOT span.is_fall THEN rise END AS rise
+        CASE WHEN verdict.span_number IS NULL THEN if(wraps OR NOT span.is_fall, rise, NULL)
+            WHEN opening.start_us = closing.start_us OR abs({_BRIDGED_RISE}) <= opening.pace * {DAY_US}
+            THEN {_BRIDGED_RISE} END AS rise
     FROM lifetime_spans span
         LEFT JOIN ({_VERDICTS}) verdict ON {is_same_series("verdict", "span")}
             AND verdict.span_number = span.span_number"""

@@ -19,10 +19,11 @@ _HISTORY_US = f"least({DAY_US}, greatest({REACH_US}, {DAY_US}) - {SHORT_US})"
 _CHANGES = f"""
     SELECT device, name, number, span_number, start_us, end_us, earliest_us, value, next_value, is_fall,
         if(next_value BETWEEN value AND value * 1.01, rise, NULL) AS small_rise,
-        max(next_value) OVER (
-            PARTITION BY device, name ORDER BY end_us RANGE BETWEEN CURRENT ROW AND {HOUR_US} FOLLOWING) AS settled_value
+        max(next_value) OVER next_hour AS settled_value
     FROM counter_changes change
-        SEMI JOIN (FROM counter_changes WHERE is_fall) fall ON {is_same_series("change", "fall")}"""
+        SEMI JOIN (FROM counter_changes WHERE is_fall) fall ON {is_same_series("change", "fall")}
+    WINDOW next_hour AS (
+        PARTITION BY device, name ORDER BY end_us RANGE BETWEEN CURRENT ROW AND {HOUR_US} FOLLOWING)"""
 
 # Earlier dips of under an hour do not count as rises, if the meter mostly creeps. A batch counter climbs instead.
 _CREEPS = "count(small_rise) OVER history > count(*) OVER history / 2 AND sum(small_rise) OVER history < value / 10"

@@ -24,6 +24,8 @@ ONE_KIND_OF_GLITCH = {
     "inverter": Meter("sun", ("nights of zeros",)),
     "new inverter": Meter("sun", ("nights of zeros",), level=0),
     "idle wallbox": Meter("wallbox", ("spikes",)),
+    "averaging logger": Meter("sun", ("averaged zeros",)),
+    "sum of meters": Meter(faults=("slow return",)),
 }
 MANY_KINDS_OF_GLITCH = {
     "untidy house": Meter(faults=(*UNTIDY, "restart")),
@@ -138,6 +140,34 @@ def test_counter_that_rolls_over_loses_nothing_and_counts_no_restart(data_lake, 
         data_lake.query("FROM counter_increase(samples, '1 day', rollover := -1)").dicts()
 
 
+def test_used_meter_that_is_fitted_during_an_outage_adds_nothing(data_lake, seed):
+    history = simulate_meter(Meter(), "house", seed)
+    before, after = history.rows[:600], history.rows[616:]
+    offset = 250 - after[0]["value"]
+    history.rows = before + [row | {"value": row["value"] + offset} for row in after]
+    data_lake.commit({"samples": to_table([history])})
+
+    [row] = data_lake.query("SELECT sum(increase) AS total FROM counter_increase(samples, '1 day')").dicts()
+
+    used = list(history.used.values())
+    assert row["total"] == pytest.approx(sum(used[:599]) + sum(used[616:]))
+
+
+def test_batch_counter_that_mostly_stands_at_one_level_keeps_its_restarts(data_lake):
+    start = datetime(2026, 6, 1, tzinfo=UTC)
+    batch = [*range(1000), *[1000] * 20]
+    minutes = itertools.accumulate(10 if value == 1000 else 0.01 for value in batch * 20)
+    rows = [
+        {"device": "filler", "name": "x", "ts": start + timedelta(minutes=minute), "value": float(value)}
+        for minute, value in zip(minutes, batch * 20, strict=True)
+    ]
+    data_lake.commit({"samples": pa.Table.from_pylist(rows)})
+
+    [row] = data_lake.query("SELECT sum(increase) AS total FROM counter_increase(samples, '1 day')").dicts()
+
+    assert row["total"] == pytest.approx(20_000)
+
+
 EXAMPLES = [
     ([90, 97, 2], (9, 1, 2)),
     ([48200, 48201, 0, 48203, 48204, 1, 2, 3], (7, 1, 7)),
@@ -175,10 +205,18 @@ def test_short_series_are_bridged_restarted_or_unknown(data_lake):
     assert actual == {str(values): expected for values, expected in EXAMPLES}
 
 
-@pytest.mark.parametrize("gap", ["1 hour", "15 hours"])
-def test_hour_depends_only_on_the_readings_within_max_gap(data_lake, seed, gap):
+@pytest.mark.parametrize(
+    ("gap", "meters"),
+    [
+        ("1 hour", MANY_KINDS_OF_GLITCH),
+        ("15 hours", MANY_KINDS_OF_GLITCH),
+        ("25 hours", {"logger": Meter(faults=("averaged zeros", "slow return"))}),
+    ],
+    ids=["1 hour", "15 hours", "25 hours"],
+)
+def test_hour_depends_only_on_the_readings_within_max_gap(data_lake, seed, gap, meters):
     """A stored job computes each hour from no more than those."""
-    store(data_lake, MANY_KINDS_OF_GLITCH, seed, copies=1)
+    store(data_lake, meters, seed, copies=1)
     hours = "SELECT DISTINCT time_bucket(INTERVAL 1 HOUR, ts) AS hour FROM samples"
     slices = f"""SELECT * REPLACE (hour::VARCHAR AS name) FROM samples, ({hours})
         WHERE ts >= hour - INTERVAL '{gap}' AND ts < hour + INTERVAL 1 HOUR + INTERVAL '{gap}'"""

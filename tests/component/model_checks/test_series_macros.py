@@ -127,6 +127,15 @@ def test_macros_agree_with_pandas(case):
     # These counters jump at random, as no meter does. test_counter_truth.py covers glitches.
     case.compare(case.run("counter_increase", ", glitches := false"), increase)
 
+    def lifetime_increase(series):
+        total, is_covered = case.fill(series, "linear")
+        rises = -total.diff(-1)
+        steps = pd.DataFrame({"increase": rises, "resets": 0, "seconds": case.step.total_seconds()})
+        windows = steps[is_covered & (rises >= 0)].resample(case.rule).sum()
+        return windows[windows["seconds"] > 0].astype(np.float64)
+
+    case.compare(case.run("counter_increase", ", glitches := false, restarts := 'never'"), lifetime_increase)
+
 
 @pytest.mark.parametrize(
     ("zone", "every", "day"),

@@ -278,6 +278,16 @@ SERIES_TEMPLATES = {
     "counter_increase": Template(
         f"{_WINDOWS} resets, {_ROUNDED.format('increase')} FROM counter_increase(readings, {{a}}, max_gap := {{b}})"
     ),
+    "lifetime total": Template(
+        f"{_WINDOWS} resets, {_ROUNDED.format('increase')} "
+        "FROM counter_increase(readings, {a}, max_gap := {b}, restarts := 'never')"
+    ),
+    "daily counter": Template(
+        f"{_WINDOWS} resets, {_ROUNDED.format('increase')} "
+        "FROM counter_increase(readings, {a}, max_gap := INTERVAL '26 hours', restarts := 'daily')",
+        survives_retention=False,
+        margin_h=26,
+    ),
 }
 """They are apart from TEMPLATES, because the seeds of the sabotages depend on the number of those."""
 

@@ -90,6 +90,14 @@ def _distort(meter, level, used, day, chance):
         return [0.1]
     if "long spike" in faults and 9.5 < day < 9.53:
         return [level + 65_535]
+    if "slow return" in faults and 4.5 <= day < 4.75:
+        return [round(level * (day - 4.5) * 4, 3)]  # The meters of a sum come back one by one.
+    if "missing part" in faults and 2.2 < day < 3.7:
+        return [round(level - meter.level / 8, 3)]
+    if "averaged zeros" in faults and day > 1 and day % 0.875 < 0.03:
+        return [round(level * chance.randrange(15) / 15, 3)]  # A logger averages 15 samples, some of which are 0.
+    if "steps back" in faults and chance.random() < 0.1:
+        return [round(level - used - 0.01, 3)]
 
     glitches = {
         "zeros": [0.0],
@@ -118,7 +126,7 @@ def simulate_meter(meter, device, seed, start=AUTUMN, days=14):
     send(start.astimezone(UTC), level)
     for number, (at, used) in enumerate(history.used.items(), 1):
         now = at + STEP
-        level = round((level + used) % meter.modulus, 3)
+        level = round(math.fmod(level + used, meter.modulus), 3)
         if number == len(history.used):
             send(now, level)
         elif number % meter.every == 0:
