@@ -2,9 +2,11 @@
 
 import pytest
 
+from edgewater_server.console.access import users
+from edgewater_server.console.access.auth import Authenticator
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_dashboards import LAPTOP, choose, create, list_texts, open_dashboard, save
-from tests.e2e.console.test_console_states import click, wait_for_text
+from tests.e2e.console.test_console_states import click, sign_in, wait_for_text
 from tests.support.fakes.fake_stack import FakeStack
 
 START_S = 1_772_323_200  # 2026-03-01 00:00 UTC
@@ -68,4 +70,36 @@ def test_kind_chosen_on_the_page_of_a_device_changes_its_chart(browser, stack):
     wait_for_text(browser, ".reading .use", "Use per hour, total at least 20 kWh")
     assert list_texts(browser, ".reading h3") == ["energy", "mode", "speed"]
     kinds = browser.value("[...document.querySelectorAll('#register select')].map((item) => item.value)")
-    assert kinds == ["counter", "state", "state"]
+    assert kinds == ["counter", "", "state", "state"]
+
+
+def test_guess_is_marked_for_all_and_ends_when_an_editor_declares_the_meter(browser, stack):
+    totals = [500, 503, 506, 509, 4, 7, 10, 13, 16, 19, 22]
+    write_points(stack.directory, "pump", "water", [(START_S + 3600 * at, value) for at, value in enumerate(totals)])
+    register(stack.directory, {"pump": {"water.kind": "counter"}})
+    panels = [{"kind": "chart", "readings": ["water"]}, {"kind": "total", "reading": "water"}]
+    dashboard = f"{create(stack, *panels)}&{SPAN}"
+    advice = "never or daily, set water.restarts"
+
+    open_dashboard(browser, stack, dashboard)
+    for panel in ("[data-kind=chart]", "[data-kind=total]"):
+        wait_for_text(browser, panel, "rests on a guess")
+        wait_for_text(browser, panel, advice)
+    browser.until("$('[data-kind=chart] canvas')?.labels?.length > 0")
+    assert browser.value("findMarks('[data-kind=chart]', 'warn', [0.15, 0.35, 0.85])") == [False, True, False]
+
+    browser.open(f"{stack.url}/device.html?id=pump&{SPAN}", width=LAPTOP[0], height=LAPTOP[1])
+    wait_for_text(browser, "main", advice)
+    browser.value("$('#register').elements['water.restarts'].value = 'never'")
+    choose(browser, "#register", "Save")
+    wait_for_text(browser, ".reading .use", "total at least 27 (60 min unknown)")
+    assert "Dot:" not in browser.value("$('main').innerText")
+
+    register(stack.directory, {"pump": {"water.restarts": ""}})
+    users.set_password(stack.directory, "anna", "three plain words", "look")
+    stack.console.app.access = Authenticator(users.ConsoleUsers(stack.directory))
+    sign_in(browser, f"{stack.url}/dashboard.html?id={dashboard}")
+    wait_for_text(browser, ".who", "anna")
+    wait_for_text(browser, "[data-kind=chart]", "Dot: rests on a guess")
+    wait_for_text(browser, "[data-kind=total]", "rests on a guess")
+    assert "water.restarts" not in browser.value("$('main').innerText")

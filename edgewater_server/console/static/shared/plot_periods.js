@@ -7,7 +7,9 @@
 
 const BAR_SHARE = 0.84;
 const PALE_ALPHA = 0.4;
+/** Above the highest bar, the dot and its gap fill the padding of the plot. */
 const DOT_RADIUS = 3;
+const DOT_GAP = 2;
 
 /** @param {Period} period */
 function hasUnknownTime({ quality }) {
@@ -55,11 +57,11 @@ export function drawBars(chart, periods, pen, place) {
  * @param {number} middle
  * @param {number} barTop
  */
-function drawGuessDot({ ctx, bbox }, pen, middle, barTop) {
+function drawGuessDot({ ctx }, pen, middle, barTop) {
   const radius = DOT_RADIUS * pen.pixel;
   ctx.fillStyle = pen.guessColour;
   ctx.beginPath();
-  ctx.arc(middle, Math.max(bbox.top + radius, barTop - 2 * radius), radius, 0, 2 * Math.PI);
+  ctx.arc(middle, barTop - radius - DOT_GAP * pen.pixel, radius, 0, 2 * Math.PI);
   ctx.fill();
 }
 

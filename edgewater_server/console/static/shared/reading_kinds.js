@@ -106,7 +106,7 @@ export function adviseDeclaring(guessed) {
   if (!keys.size) {
     return "";
   }
-  return `To end the guess, set ${[...keys].join(" and ")} to never or daily in the device’s details.`;
+  return `If the meter restarts never or daily, set ${[...keys].join(" and ")} on the device’s page.`;
 }
 
 /**
