@@ -141,16 +141,16 @@ def test_counter_that_rolls_over_loses_nothing_and_counts_no_restart(data_lake, 
 
 
 def test_used_meter_that_is_fitted_during_an_outage_adds_nothing(data_lake, seed):
-    history = simulate_meter(Meter(), "house", seed)
-    before, after = history.rows[:600], history.rows[616:]
-    offset = 250 - after[0]["value"]
+    history = simulate_meter(Meter(every=4), "house", seed)
+    before, after = history.rows[:151], history.rows[154:]
+    offset = 400 - after[0]["value"]
     history.rows = before + [row | {"value": row["value"] + offset} for row in after]
     data_lake.commit({"samples": to_table([history])})
 
     [row] = data_lake.query("SELECT sum(increase) AS total FROM counter_increase(samples, '1 day')").dicts()
 
     used = list(history.used.values())
-    assert row["total"] == pytest.approx(sum(used[:599]) + sum(used[616:]))
+    assert row["total"] == pytest.approx(sum(used[:600]) + sum(used[616:]))
 
 
 def test_batch_counter_that_mostly_stands_at_one_level_keeps_its_restarts(data_lake):

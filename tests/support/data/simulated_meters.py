@@ -90,8 +90,8 @@ def _distort(meter, level, used, day, chance):
         return [0.1]
     if "long spike" in faults and 9.5 < day < 9.53:
         return [level + 65_535]
-    if "slow return" in faults and 4.5 <= day < 4.75:
-        return [round(level * (day - 4.5) * 4, 3)]  # The meters of a sum come back one by one.
+    if "slow return" in faults and 4.5 <= day < 4.6:
+        return [round(level * (day - 4.5) * 10, 3)]  # The meters of a sum come back one by one.
     if "missing part" in faults and 2.2 < day < 3.7:
         return [round(level - meter.level / 8, 3)]
     if "averaged zeros" in faults and day > 1 and day % 0.875 < 0.03:
