@@ -13,9 +13,10 @@ and times, so a late row of any reading ends the answers about its device.
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import math
-import pickle
+import sys
 from collections.abc import Callable, Hashable
 from typing import Any, NamedTuple, TypeVar
 
@@ -31,7 +32,7 @@ from lake.transaction_log.regions import Span, intersect_regions
 __all__ = ["NeededRows", "find_answer", "keep_answer", "query_if_period_changed"]
 
 ANSWERS_MAX = 2000
-BYTES_MAX = 16_000_000
+BYTES_MAX = 32_000_000
 _HOUR_S = 3600
 
 T = TypeVar("T")
@@ -53,9 +54,10 @@ class NeededRows(NamedTuple):
 
 
 class _Entry(NamedTuple):
-    """An answer that was right after `transaction`. Pickled, it takes a fraction of the memory, and has a size."""
+    """An answer that was right after `transaction`."""
 
-    pickled: bytes
+    answer: object
+    size_bytes: int
     needed: NeededRows
     transaction: int
     fingerprint: bytes
@@ -87,19 +89,26 @@ def find_answer(snapshot: InternalSnapshot, key: Hashable) -> Any:
         return None
 
     # The journal is precise only for recent transactions.
-    _store(snapshot, key, entry._replace(transaction=snapshot.transaction))
-    return pickle.loads(entry.pickled)  # noqa: S301 - it never leaves this process
+    _entries.put(_qualify(snapshot, key), entry._replace(transaction=snapshot.transaction), entry.size_bytes)
+    return copy.deepcopy(entry.answer)
 
 
 def keep_answer(snapshot: InternalSnapshot, key: Hashable, needed: NeededRows, answer: object) -> None:
     """Keep an answer from `snapshot`, for a caller that learns only from its query which rows were `needed`."""
-    fingerprint = _take_fingerprint(snapshot, needed)
-    _store(snapshot, key, _Entry(pickle.dumps(answer), needed, snapshot.transaction, fingerprint))
-
-
-def _store(snapshot: InternalSnapshot, key: Hashable, entry: _Entry) -> None:
-    size_bytes = len(entry.pickled) + len(repr((key, entry.needed)))
+    size_bytes = _measure_bytes((key, needed, answer))
+    entry = _Entry(copy.deepcopy(answer), size_bytes, needed, snapshot.transaction, _take_fingerprint(snapshot, needed))
     _entries.put(_qualify(snapshot, key), entry, size_bytes)
+
+
+def _measure_bytes(value: object) -> int:
+    """Return the memory of nested containers. Shared items count each time, but not the names of fields."""
+    size_bytes = sys.getsizeof(value)
+    if isinstance(value, dict):
+        size_bytes += sum(_measure_bytes(key) for key in value if not isinstance(key, str))
+        size_bytes += sum(map(_measure_bytes, value.values()))
+    elif isinstance(value, list | tuple | set | frozenset):
+        size_bytes += sum(map(_measure_bytes, value))
+    return size_bytes
 
 
 def _qualify(snapshot: InternalSnapshot, key: Hashable) -> Hashable:
