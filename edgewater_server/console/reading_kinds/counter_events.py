@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from lake.devices.reading_settings import CounterRestarts
-from lake.query.macros.counter_rule import NEIGHBORS
+from lake.query.macros.counter_evidence import NEIGHBORS
 
 __all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds", "build_doubling_test"]
 

@@ -73,9 +73,8 @@ def _select_hours(snapshot: InternalSnapshot, series: Series, start_s: float, en
     """Return a SELECT of the hours that still have minutes, with their start `at_s`."""
     start_s = max(start_s // HOUR_S * HOUR_S, find_minutes_cutoff(snapshot) / 1e6)
     # Hours may have been given a shorter life than their minutes, and a user's table may have taken their name.
-    stored_from_s = (
-        math.ceil(max(start_s, snapshot.progress.read_retention(STORED_HOURS).cutoff / 1e6) / HOUR_S) * HOUR_S
-    )
+    hours_cutoff_s = snapshot.progress.read_retention(STORED_HOURS).cutoff / 1e6
+    stored_from_s = math.ceil(max(start_s, hours_cutoff_s) / HOUR_S) * HOUR_S
     computed_until_s = end_s if is_hours_name_taken(snapshot) else min(stored_from_s, end_s)
 
     stored = f"""SELECT device, name, epoch_us(hour) // 1000000 AS at_s, "count", "min", "max"
@@ -106,7 +105,7 @@ def _judge_hours(hours: str, needs: RuleNeeds) -> str:
 
 
 def _build_sql(hours: str, period: Period, edges_s: Sequence[int], needs: RuleNeeds) -> str:
-    """Return a SELECT of each counter's needed hours."""
+    """Return a SELECT of each counter's needed hours. Events matter from its `first_place` until its `last_s`."""
     is_settled = "NOT is_displaced AND (at_s < lifted_s OR lifted_s IS NULL)"
     # This includes the hours of the last reading before an edge and of the first one after it.
     is_at_edge = f"edge_s < coalesce(after_s + {HOUR_S}, edge_s + 1)"
