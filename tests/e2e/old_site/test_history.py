@@ -58,5 +58,5 @@ def test_restored_backup_gives_the_same_answers(own_site, tmp_path):
     for check in CHECKS.values():
         check(own_site)
     assert [own_site.run(*command).stdout for command in commands] == before
-    assert "2 dashboards" in own_site.run("dashboards", "export", tmp_path / "dashboards").stdout
+    assert "3 dashboards" in own_site.run("dashboards", "export", tmp_path / "dashboards").stdout
     assert own_site.query("SELECT reason FROM skipped") == [("restored",)]
