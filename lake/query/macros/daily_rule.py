@@ -211,7 +211,8 @@ _DIP_IS_NOT_COARSE = f"""
     OR (dip.has_just_begun AND dip.start_us - {_LONGEST_US} >= {_SEEN_FROM_US})"""
 _RESUMES = f"""
     first_number = dip.last_number + 1 AND dip.start_us - {_MARGIN_US} >= {_SEEN_FROM_US}
-    AND outcome >= 0.99 * dip.level AND largest_rise >= dip.level / 2 AND largest_rise > {_USUAL_STEP}
+    AND outcome >= 0.99 * dip.level AND deep_falls = 0 AND largest_rise >= dip.level / 2
+    AND largest_rise > {_USUAL_STEP}
     AND (({_DIP_IS_SECOND_FALL}) OR ({_is_back_at("dip.level")} AND ({_DIP_IS_NOT_COARSE})))"""
 
 # The first condition that holds decides. A verdict of `use` leaves the rises as they are.
