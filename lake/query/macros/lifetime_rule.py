@@ -62,15 +62,15 @@ _CHANGES = f"""
 
 # Only series with a fall can have a glitch, and most have none.
 _EVENTFUL_CHANGES = f"""
-    SELECT *, count(*) FILTER (is_jump) OVER series AS jumps,
-        lead(if(falls, number, NULL) IGNORE NULLS) OVER series AS next_fall_number,
-        lead(if(falls, -step, NULL) IGNORE NULLS) OVER series AS next_fall_depth
+    SELECT *, sum(is_jump::INT) OVER (series ROWS UNBOUNDED PRECEDING)::BIGINT AS jumps,
+        min(if(falls, number, NULL)) OVER later AS next_fall_number,
+        arg_min(-step, if(falls, number, NULL)) OVER later AS next_fall_depth
     FROM (
         SELECT device, name, span_number, number, value, before, after, step, rate, falls, is_jump,
             start_us, end_us, earliest_us, latest_us, previous_step, previous_start_us
         FROM lifetime_changes change
             SEMI JOIN (FROM lifetime_changes WHERE falls) fall ON {is_same_series("change", "fall")})
-    {_SERIES}"""
+    {_SERIES}, later AS (series ROWS BETWEEN 1 FOLLOWING AND UNBOUNDED FOLLOWING)"""
 
 # A total that has left 0 does not go back to it, so no glitch begins there.
 _MAY_BEGIN_GLITCH = f"""

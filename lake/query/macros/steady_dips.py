@@ -16,12 +16,14 @@ __all__ = ["STEADY_DIPS"]
 
 _HISTORY_US = f"least({DAY_US}, greatest({REACH_US}, {DAY_US}) - {SHORT_US})"
 
+_DAYS_NEAR_FALLS = f"""
+    SELECT device, name, start_us // {DAY_US} + unnest([-1, 0, 1]) AS day FROM counter_changes WHERE is_fall"""
 _CHANGES = f"""
     SELECT device, name, number, span_number, start_us, end_us, earliest_us, value, next_value, is_fall,
         if(next_value BETWEEN value AND value * 1.01, rise, NULL) AS small_rise,
         max(next_value) OVER next_hour AS settled_value
     FROM counter_changes change
-        SEMI JOIN (FROM counter_changes WHERE is_fall) fall ON {is_same_series("change", "fall")}
+        SEMI JOIN ({_DAYS_NEAR_FALLS}) near ON {is_same_series("change", "near")} AND start_us // {DAY_US} = near.day
     WINDOW next_hour AS (
         PARTITION BY device, name ORDER BY end_us RANGE BETWEEN CURRENT ROW AND {HOUR_US} FOLLOWING)"""
 
