@@ -99,8 +99,7 @@ _FALL = f"""{{
 _DEEP_FALL = f"if(is_fall AND next_value < value / 2, {_FALL}, NULL)"
 
 _GROUPED_JUMPS = f"""
-    SELECT *, count(*) FILTER (continues IS NOT TRUE) OVER (series ROWS UNBOUNDED PRECEDING) AS disturbance,
-        last_value(if(continues, NULL, value) IGNORE NULLS) OVER (series ROWS UNBOUNDED PRECEDING) AS level
+    SELECT *, count(*) FILTER (continues IS NOT TRUE) OVER (series ROWS UNBOUNDED PRECEDING) AS disturbance
     FROM (
         SELECT *, {_CONTINUES} AS continues,
             lag(if(is_abrupt, start_us, NULL) IGNORE NULLS) OVER series AS earlier_jump_us,
@@ -125,7 +124,10 @@ _DISTURBANCES = f"""
         min({_FALL}) FILTER (is_fall) AS first_fall, max({_FALL}) FILTER (is_fall) AS last_fall,
         {_pick("arg_min_null", "previous", "earlier_jump_us", "earlier_fall", "recorded_since_us")},
         {_pick("arg_max_null", "following", "later_fall", "next_reading_us")}
-    FROM ({_GROUPED_JUMPS}) GROUP BY device, name, disturbance"""
+    FROM (
+        SELECT *, first_value(value) OVER (PARTITION BY device, name, disturbance ORDER BY start_us) AS level
+        FROM ({_GROUPED_JUMPS}))
+    GROUP BY device, name, disturbance"""
 
 _IS_TOO_LONG = f"last_span > first_span AND end_us - start_us > {_LONGEST_US}"
 _IS_DEEP = "lowest < closing_value / 2"
