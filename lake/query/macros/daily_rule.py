@@ -98,8 +98,9 @@ _FALL = f"""{{
     not_before_us: greatest(start_us, end_us - {2 * _HOUR_US})}}"""
 _DEEP_FALL = f"if(is_fall AND next_value < value / 2, {_FALL}, NULL)"
 
+# As a window, DuckDB's `count(*) FILTER` takes quadratic time.
 _GROUPED_JUMPS = f"""
-    SELECT *, count(*) FILTER (continues IS NOT TRUE) OVER (series ROWS UNBOUNDED PRECEDING) AS disturbance
+    SELECT *, sum((continues IS NOT TRUE)::INT) OVER (series ROWS UNBOUNDED PRECEDING) AS disturbance
     FROM (
         SELECT *, {_CONTINUES} AS continues,
             lag(if(is_abrupt, start_us, NULL) IGNORE NULLS) OVER series AS earlier_jump_us,
