@@ -3,7 +3,7 @@
 The rule does not read the clock, so it works for any hour of the reset and in any zone. These terms are used:
 
 - A *change* is a span in which the value changes. A *leap* is a change that more than doubles the value.
-- A *jump* is a fall, a leap, a rise that the next change undoes, or the *return* to the value before a recent fall.
+- A *jump* is a fall, a leap, or the *return* to the value before a recent fall.
 - A *disturbance* is a run of jumps that belong together. It begins at a *level* and ends at an *outcome*.
 
 Ordinary rises always count. A disturbance that leaves the counter below half of its level is a restart, however many
@@ -76,12 +76,9 @@ _CHANGES_IN_CONTEXT = f"""
 _IS_RETURN = f"""
     ((value < highest_lost AND highest_lost <= next_value) OR (value < last_lost AND last_lost <= next_value))
     AND end_us - start_us <= {_LINK_US}"""
-_IS_UNDONE = f"""
-    following.is_abrupt AND following.end_us - start_us <= {_LINK_US} AND next_value > 1.01 * value
-    AND -following.rise BETWEEN (next_value - value) / 2 AND (next_value - value) * (1 + 1e-9)"""
 _JUMPS = f"""
     SELECT *, coalesce({_IS_RETURN}, false) AS is_return FROM ({_CHANGES_IN_CONTEXT})
-    WHERE is_abrupt OR is_return OR ({_IS_UNDONE})"""
+    WHERE is_abrupt OR is_return"""
 
 # A return that holds for a second reading has ended its dip.
 _FOLLOWS_DIRECTLY = """
@@ -168,10 +165,10 @@ def _is_impossible(value: str) -> str:
 _IS_LONG = f"end_us - start_us > {_LINK_US}"
 _HAS_JUST_BEGUN = f"NOT {_IS_LONG} AND start_us - recorded_since_us < {_HALF_DAY_US}"
 _USUAL_STEP = "1.25 * greatest(if(previous.is_abrupt, 0, previous.rise), if(following.is_abrupt, 0, following.rise), 0)"
+# A reset soon after the day's use has begun loses little, and the next ordinary step regains it.
 _CLIMBS_BACK = f"""
     lowest < 0.9 * closing_value AND outcome <> closing_value AND largest_rise > 0
     AND greatest(lowest, largest_rise) <= {_USUAL_STEP}"""
-_CLIMBED_BEFORE = "outcome < closing_value / 2 AND largest_rise < 0.75 * (closing_value - level)"
 
 # The times include the spans in which the counter fell, so two real resets are never closer than the shortest day.
 _TO_RESTART_US = "least(first_fall.end_us - earlier_restart.not_before_us, later_restart.end_us - last_fall.start_us)"
@@ -189,19 +186,12 @@ _STEPS_BACK = f"lowest >= 0.9 * closing_value AND last_fall.end_us - last_fall.s
 # A daily counter has fallen or left zero since the day before. One that has not is a lifetime total.
 _IS_TOTAL = f"""
     level > 0 AND earlier_jump_us IS NULL AND (NOT {_IS_DEEP} OR earliest_us <= start_us - {2 * _LONGEST_DAY_US})"""
-# After idle days, nothing tells a spike from use just before the reset.
-_IS_LONE_VALUE = "level <= 0 AND earlier_jump_us IS NULL AND first_fall.span = first_span + 1"
 _IS_FIRST_TOTAL = f"""
     level <= 0 AND earlier_jump_us IS NULL AND following.rise > 0
     AND outcome / following.rise > {365 * _LONGEST_DAY_US} / (following.end_us - following.start_us)"""
 
-# The first step of a reset is a disturbance of its own if the readings are hours apart.
-_IS_HALFWAY = f"""
-    outcome < level AND following.start_us = last_fall.end_us AND following.is_abrupt AND -following.rise > outcome / 2
-    AND following.end_us - following.start_us <= {_HALF_DAY_US}"""
-
 # A dip that lasts for hours has been taken for a restart, and the leap that ends it is a disturbance of its own.
-_DIP = f"""if((outcome < level / 2 OR ({_CLIMBED_BEFORE})) AND NOT ({_IS_TOO_LONG}), {{
+_DIP = f"""if(outcome < level / 2 AND NOT ({_IS_TOO_LONG}), {{
     last_number: last_number, level: closing_value, outcome: outcome, start_us: start_us, previous: previous,
     earlier_restart: earlier_restart, earlier_fall: earlier_fall, has_just_begun: {_HAS_JUST_BEGUN}}}, NULL)"""
 _SEEN_FROM_US = f"end_us - {_REACH_US}"
@@ -224,11 +214,9 @@ _VERDICT = f"""
         WHEN {_RESUMES} THEN 'resumed'
         WHEN next_reading_us IS NULL AND {_is_impossible("outcome")} THEN 'unknown'
         WHEN first_fall IS NULL THEN if({_IS_FIRST_TOTAL}, 'unknown', 'use')
-        WHEN {_STAYS_LOW} AND deep_falls > 2 AND last_fall.end_us - first_fall.start_us > {_LINK_US} THEN 'unknown'
-        WHEN {_IS_HALFWAY} THEN 'halfway'
-        WHEN ({_STAYS_LOW}) OR ({_CLIMBS_BACK}) OR ({_CLIMBED_BEFORE}) THEN 'restart'
+        WHEN ({_STAYS_LOW}) OR ({_CLIMBS_BACK}) THEN 'restart'
         WHEN {_RETURNS_EXACTLY} THEN 'glitch'
-        WHEN ({_IS_TOTAL} AND outcome < level) OR ({_IS_LONE_VALUE}) THEN 'unknown'
+        WHEN {_IS_TOTAL} AND outcome < level THEN 'unknown'
         WHEN {_IS_LONG} AND outcome < 0.9 * level THEN 'restart'
         WHEN {_IS_SECOND_FALL} OR {_ENDS_SPIKE} OR {_STEPS_BACK} OR {_IS_TOTAL} THEN 'glitch'
         WHEN {_HAS_JUST_BEGUN} AND (NOT {_IS_DEEP} OR largest_rise >= level * 0.75) THEN 'glitch'
@@ -253,7 +241,7 @@ _RISE = """
         WHEN span.span_number > last_fall.span THEN rise
         WHEN span.span_number < first_fall.span THEN
             if(closes_with_spike, NULL, least(next_value, closing_value) - least(value, closing_value))
-        WHEN span.span_number = last_fall.span AND verdict = 'restart' THEN next_value
+        WHEN span.span_number = last_fall.span THEN next_value
         ELSE 0 END"""
 
 DAILY_SPANS = f"""
