@@ -4,6 +4,7 @@ An *event* is a step that a rule may judge: a fall, a leap, or a number that is 
 changes around it, which are its *margin*. Anywhere else the counter only rises, and a few of its readings are enough.
 
 The SQL refers to the window `series` and to the columns `at_s`, `min` and `max`. Conditions also need STEP_COLUMNS.
+It has no RANGE frames, for which DuckDB takes ten times as long as for `lag`.
 """
 
 from __future__ import annotations
@@ -17,13 +18,14 @@ __all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds", "build_doubling_
 
 HOUR_S = 3600
 STEP_COLUMNS = """"max" - coalesce(lag("max") OVER series, "min") AS rise,
-    ("min" <> "max")::INT + (lag("max") OVER series < "min" IS TRUE)::INT AS changes"""
-"""The rise since the previous row, and the least number of changes that it took."""
+    ("min" <> "max")::INT + (lag("max") OVER series < "min" IS TRUE)::INT AS changes,
+    if(lag("max") OVER series > "min", lag("max") OVER series, NULL) AS lost"""
+"""The rise since the previous row, the least number of changes that it took, and the number from which it fell."""
 
 _LIKELY_CHANGES = 'least(greatest("count" // 5, 1), 12)'
 """A meter that reports much more often than it changes gets fewer neighbours, from which only its pace is taken."""
 
-_FALLS = 'NOT isfinite("min" + "max") OR lag("max") OVER series > "min"'
+_FALLS = 'NOT isfinite("min" + "max") OR lost IS NOT NULL'
 _PREVIOUS_RISE = "lag(CASE WHEN rise > 0 THEN rise END IGNORE NULLS) OVER series"
 _LEAPS = f'rise > abs("max" - rise) / 100 OR rise > 100 * coalesce({_PREVIOUS_RISE}, 0)'
 
@@ -31,8 +33,9 @@ _RECORD = 'max("max") OVER (series ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECED
 _LEAPS_TO_RECORD = f'"max" - coalesce({_RECORD}, "min") > least(abs("max") / 100, 500 * {_PREVIOUS_RISE})'
 
 _DOUBLES = 'rise > greatest("max" - rise, 0)'
-_RECENT_RECORD = f'max("max") OVER (series RANGE BETWEEN {5 * HOUR_S} PRECEDING AND 1 PRECEDING)'
-_RETURNS = f'lag("max") OVER series < {_RECENT_RECORD} AND "max" >= {_RECENT_RECORD}'
+_LAST_FALL_S = "lag(if(lost IS NULL, NULL, at_s) IGNORE NULLS) OVER series"
+_MAY_RETURN = f'rise > 0 AND "max" >= lag(lost IGNORE NULLS) OVER series AND at_s - {_LAST_FALL_S} <= {5 * HOUR_S}'
+"""A dip can begin in several falls, so any rise above the start of the last one may be the return."""
 
 
 def build_doubling_test(window: str) -> str:
@@ -79,7 +82,7 @@ RULE_NEEDS = {
         is_lifted=_LEAPS_TO_RECORD,
     ),
     CounterRestarts.DAILY: RuleNeeds(
-        f"{_FALLS} OR {_DOUBLES} OR ({_RETURNS})",
+        f"{_FALLS} OR {_DOUBLES} OR ({_MAY_RETURN})",
         margin=3,
         hourly_changes=_LIKELY_CHANGES,
         before_s=72 * HOUR_S,

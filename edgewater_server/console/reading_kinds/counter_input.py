@@ -66,7 +66,7 @@ def _select_items(lists: Mapping[Reading, Sequence[object]], item_type: str) -> 
 def _mark_margins(partials: str, eventful_hours: str, needs: RuleNeeds) -> str:
     """Return a SELECT of the `partials` with `is_near`, which is true within the margin of an event."""
     in_order = "WINDOW series AS (PARTITION BY device, name ORDER BY at_s)"
-    has_fall = '"first" <> "min" OR "last" <> "max" OR lag("max") OVER series > "min"'
+    has_fall = '"first" <> "min" OR "last" <> "max" OR lost IS NOT NULL'
     # The rise over skipped hours would look like a leap.
     has_event = f"({needs.is_event}) AND (device, name, {_HOUR}) IN ({eventful_hours})"
     steps = f"SELECT *, {STEP_COLUMNS} FROM (SELECT *, epoch(first_ts) AS at_s FROM ({partials})) {in_order}"
@@ -74,9 +74,9 @@ def _mark_margins(partials: str, eventful_hours: str, needs: RuleNeeds) -> str:
             ({has_fall} OR ({has_event})) IS TRUE AS is_event
         FROM ({steps}) {in_order}"""
     reach = needs.margin + 2  # The event's own minute has up to two changes.
-    return f"""SELECT *, bool_or(is_event) OVER (
-            PARTITION BY device, name ORDER BY place RANGE BETWEEN {reach} PRECEDING AND {reach} FOLLOWING) AS is_near
-        FROM ({judged})"""
+    earlier, later = (f"{step}(if(is_event, place, NULL) IGNORE NULLS) OVER series" for step in ("lag", "lead"))
+    return f"""SELECT *, is_event OR (least(place - {earlier}, {later} - place) <= {reach}) IS TRUE AS is_near
+        FROM ({judged}) {in_order}"""
 
 
 def _choose_stretch(snapshot: InternalSnapshot, period: Period) -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import bisect
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from edgewater_server.console.devices.device_history import finite_or_none
@@ -19,7 +19,7 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 
 from .counter_events import RULE_NEEDS
-from .counter_hours import query_needed_hours
+from .counter_hours import NeededHours, query_needed_hours
 from .counter_input import select_counter_rows
 from .macro_input import CONTEXT_S, Reading, Series, select_counter_columns
 from .periods import Period, Window, format_time, list_windows, query_rows
@@ -27,6 +27,8 @@ from .periods import Period, Window, format_time, list_windows, query_rows
 __all__ = ["choose_bar_width", "query_use"]
 
 BARS_MAX = 800
+BATCH_HOURS_MAX = 2500
+"""Counters share a query while they need at most this many hours in detail, which limits its memory and time."""
 _HOUR_S = 3600
 _DAY_S = 86_400
 _PENDING_MAX_S = _HOUR_S
@@ -76,9 +78,9 @@ def query_use(snapshot: InternalSnapshot, series: Series, period: Period, width:
 
     uses = {}
     for restarts, readings in readings_by_rule.items():
-        numbers, until_s = _select_input(snapshot, Series(readings, series.stream), period, windows, restarts)
+        batches, until_s = _select_input(snapshot, Series(readings, series.stream), period, windows, restarts)
         rows_by_reading: dict[Reading, list[dict[str, Any]]] = defaultdict(list)
-        if numbers:
+        for numbers in batches:
             for row in query_rows(snapshot, _build_sql(numbers, period, _INTERVALS[width], restarts)):
                 rows_by_reading[row["device"], row["name"]].append(row)
 
@@ -90,19 +92,31 @@ def query_use(snapshot: InternalSnapshot, series: Series, period: Period, width:
 
 def _select_input(
     snapshot: InternalSnapshot, series: Series, period: Period, windows: Sequence[Window], rule: CounterRestarts | None
-) -> tuple[str, dict[Reading, float]]:
-    """Return a SELECT of the counters' numbers, or "" if there are none, and until when each counter's rows matter."""
+) -> tuple[list[str], dict[Reading, float]]:
+    """Return a SELECT of the numbers of each batch of counters, and until when each counter's rows matter."""
     if series.stream:
         until_s = dict.fromkeys(series.readings, period.end_s + CONTEXT_S)
-        return select_counter_columns(snapshot, series, period), until_s
+        return [select_counter_columns(snapshot, series, period)], until_s
 
     edges_s = [*(window.start_s for window in windows), period.end_s]
     needed = query_needed_hours(snapshot, series, period, edges_s, RULE_NEEDS[rule])
     until_s = {reading: hours.until_s for reading, hours in needed.items()}
-    with_numbers = {reading: hours for reading, hours in needed.items() if hours.detailed}
-    if not with_numbers:
-        return "", until_s
-    return select_counter_rows(snapshot, with_numbers, period, RULE_NEEDS[rule]), until_s
+    return [select_counter_rows(snapshot, batch, period, RULE_NEEDS[rule]) for batch in _split_batches(needed)], until_s
+
+
+def _split_batches(needed: Mapping[Reading, NeededHours]) -> list[dict[Reading, NeededHours]]:
+    """Return the counters that have numbers, in batches. They are sorted, so that each batch can skip row groups."""
+    batches: list[dict[Reading, NeededHours]] = []
+    room = 0
+    for reading, hours in sorted(needed.items()):
+        if not hours.detailed:
+            continue
+        if len(hours.detailed) > room:
+            batches.append({})
+            room = BATCH_HOURS_MAX
+        batches[-1][reading] = hours
+        room -= len(hours.detailed)
+    return batches
 
 
 def _build_sql(numbers: str, period: Period, every: str, restarts: CounterRestarts | None) -> str:

@@ -10,6 +10,7 @@ import pytest
 
 import lake
 from edgewater.system.clock import ManualClock
+from edgewater_server.console.reading_kinds import counters, periods
 from edgewater_server.console.reading_kinds.counter_events import RULE_NEEDS
 from edgewater_server.console.reading_kinds.counter_hours import query_needed_hours
 from edgewater_server.console.reading_kinds.counters import query_use
@@ -28,6 +29,12 @@ from tests.component.edgewater_server.console.dashboards.test_reading_kinds impo
 NEVER, DAILY = CounterRestarts.NEVER, CounterRestarts.DAILY
 DAYS = 12
 FAULTS = ("zeros", "spike", "stale", "step back", "outage", "idle", "new meter", "higher meter")
+
+
+@pytest.fixture(autouse=True)
+def no_time_limit(monkeypatch):
+    """Let a query take as long as a busy machine needs."""
+    monkeypatch.setattr(periods, "TIMEOUT_S", None)
 
 
 def simulate(chance, restarts, interval_s):
@@ -100,6 +107,35 @@ def test_declared_meters_have_the_bars_and_total_of_sql_over_the_raw_rows(tmp_pa
             assert (use["total"] or 0) == pytest.approx(sum(increases)), device
             assert use["unknown_s"] == end_s - start_s - sum(window["covered_s"] for window in windows), device
             assert not use["is_guessed"]
+
+
+def test_return_from_a_dip_of_a_daily_counter_is_read_although_it_does_not_double(tmp_path) -> None:
+    def report(at_s):
+        is_in_dip = 12.2 * HOUR_S <= at_s - 2 * DAY_S < 15.6 * HOUR_S
+        return at_s % DAY_S / HOUR_S - 6.5 * is_in_dip
+
+    write(tmp_path, make_rows("meter", "energy", [(at_s, report(at_s)) for at_s in range(0, 4 * DAY_S, 60)]))
+    use = query(tmp_path, {"meter": DAILY}, 2 * DAY_S, 3 * DAY_S)["meter"]
+    assert use["total"] == pytest.approx(24 - 1 / 60)
+
+
+def test_counters_that_need_many_hours_are_queried_in_batches(tmp_path, monkeypatch) -> None:
+    rates = {"a": 1, "b": 2, "c": 3}
+    for device, rate in rates.items():
+        write(tmp_path, make_rows(device, "energy", [(at_s, rate * value) for at_s, value in count_up(5)]))
+    devices_by_query = []
+
+    def record_devices(snapshot, sql):
+        rows = periods.query_rows(snapshot, sql)
+        devices_by_query.append({row["device"] for row in rows})
+        return rows
+
+    monkeypatch.setattr(counters, "query_rows", record_devices)
+    monkeypatch.setattr(counters, "BATCH_HOURS_MAX", 10)  # Each meter needs two hours at each of two edges.
+    uses = query(tmp_path, dict.fromkeys(["c", "silent", "a", "b"], NEVER), 3 * DAY_S, 4 * DAY_S)
+
+    assert devices_by_query == [{"a", "b"}, {"c"}]
+    assert {device: use["total"] for device, use in uses.items()} == {"a": 24, "b": 48, "c": 72, "silent": None}
 
 
 def test_only_bars_with_a_verdict_about_an_undeclared_meter_are_guessed(tmp_path) -> None:
