@@ -112,11 +112,11 @@ def test_declared_meters_have_the_bars_and_total_of_sql_over_the_raw_rows(tmp_pa
 def test_return_from_a_dip_of_a_daily_counter_is_read_although_it_does_not_double(tmp_path) -> None:
     def report(at_s):
         is_in_dip = 12.2 * HOUR_S <= at_s - 2 * DAY_S < 15.6 * HOUR_S
-        return at_s % DAY_S / HOUR_S - 6.5 * is_in_dip
+        return 0.92 * (at_s % DAY_S / HOUR_S - 6.15 * is_in_dip)  # No hour near the return is a sample.
 
     write(tmp_path, make_rows("meter", "energy", [(at_s, report(at_s)) for at_s in range(0, 4 * DAY_S, 60)]))
     use = query(tmp_path, {"meter": DAILY}, 2 * DAY_S, 3 * DAY_S)["meter"]
-    assert use["total"] == pytest.approx(24 - 1 / 60)
+    assert use["total"] == pytest.approx(0.92 * (24 - 1 / 60))
 
 
 def test_counters_that_need_many_hours_are_queried_in_batches(tmp_path, monkeypatch) -> None:
