@@ -14,10 +14,10 @@ import os
 from dataclasses import replace
 
 from edgewater.limits import MIB
-from edgewater.system.processes.machine_memory import read_memory_bytes
+from edgewater.system.processes.machine_memory import has_free_swap, read_free_memory, read_memory_bytes
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits, QuerySize
 
-__all__ = ["LARGE_MACHINE_BYTES", "is_machine_small", "plan_attempts"]
+__all__ = ["LARGE_MACHINE_BYTES", "is_machine_small", "is_memory_exhausted", "plan_attempts"]
 
 LARGE_MACHINE_BYTES = 3584 * MIB
 """This holds the services, three panels and a refresh at their limits. A board with 4 GB reports a little more."""
@@ -25,6 +25,8 @@ _SERVICES_BYTES = 700_000_000
 """The services of a typical site take this much without any large query."""
 _SHARES = 4
 """The console, the engine, the worker's maintenance and the alarm service may each run a large query."""
+_RESERVE_BYTES = 64_000_000
+"""With less free memory, Linux evicts the services' code, which delays alarms, and soon kills a process."""
 _THREAD_BYTES = 128 * MIB
 """Each of DuckDB's threads needs about this much to spill a join or a window."""
 
@@ -32,6 +34,11 @@ _THREAD_BYTES = 128 * MIB
 def is_machine_small() -> bool:
     """Return True if the machine, or this process's container or systemd unit, has too little memory for all limits."""
     return read_memory_bytes() < LARGE_MACHINE_BYTES
+
+
+def is_memory_exhausted() -> bool:
+    """Return True if a large query that goes on would take the memory in which the services run."""
+    return read_free_memory() < _RESERVE_BYTES and not has_free_swap()
 
 
 def plan_attempts(limits: QueryLimits) -> list[QueryLimits]:

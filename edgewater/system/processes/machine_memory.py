@@ -9,6 +9,7 @@ from pathlib import Path, PurePosixPath
 
 __all__ = [
     "count_oom_kills",
+    "has_free_swap",
     "has_memory_controller",
     "read_free_memory",
     "read_memory_bytes",
@@ -37,6 +38,11 @@ def read_free_memory(root: Path = Path("/")) -> int:
         names = ("total_rss", "total_shmem") if "total_rss" in counters else ("anon", "shmem")
         amounts.append(limit - sum(counters.get(name, 0) for name in names))
     return max(0, min(amounts))
+
+
+def has_free_swap(root: Path = Path("/")) -> bool:
+    """Return True if the machine can move more memory to swap."""
+    return _read_counters(root / "proc/meminfo").get("SwapFree:", 0) > 0
 
 
 def read_physical_memory() -> int:

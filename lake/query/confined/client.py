@@ -1,7 +1,8 @@
 """Send a query to a query process, and read its result.
 
 Guarantees: a process is reused only after its request has ended. One that ignores a cancel or its time limit for
-`GRACE_S` is killed. Whatever happens to a process, only its own query fails, and never with a result that looks whole.
+`GRACE_S` is killed, and so is a large attempt that exhausts a small machine. Whatever happens to a process, only its
+own query fails, and never with a result that looks whole.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol.decoding_types import prepare_type
 from lake.query.errors import QueryCancelledError, QueryTooLargeError, build_timeout_error
-from lake.query.limits import QueryLimits
+from lake.query.limits import QueryLimits, QuerySize
+from lake.query.memory_budget import is_memory_exhausted
 from lake.query.relations import Relation
 from lake.query.statement import QueryParameters
 from lake.remote.messages import decode_error
@@ -169,6 +171,11 @@ class _Exchange:
 
     def _receive(self) -> tuple[FrameKind, bytearray]:
         def check_limits() -> None:
+            if self._limits.size == QuerySize.LARGE and is_memory_exhausted():
+                raise RetryError(
+                    "the server has too little free memory for this query; choose a shorter range or fewer devices, "
+                    "read readings_1h, or give the server more memory"
+                )
             if self._kill_at_s < math.inf or self._find_interruption():
                 self._stop()
 

@@ -11,7 +11,7 @@ from threading import Event
 import pyarrow as pa
 import pytest
 
-from edgewater.errors import LimitError, RejectError
+from edgewater.errors import LimitError, RejectError, RetryError
 from lake.query import attempts, connection_cache, memory_budget, turns
 from lake.query.attempts import run_attempts, stream_attempts
 from lake.query.confined.pool import query_processes
@@ -252,3 +252,22 @@ def test_reader_of_a_large_stream_can_run_another_large_query():
 def test_small_machine_keeps_one_idle_query_process():
     start_query_processes(2)
     assert len(list_query_processes()) == 1
+
+
+def test_large_query_from_the_network_is_stopped_before_it_exhausts_the_machine(monkeypatch):
+    monkeypatch.setattr(memory_budget, "read_free_memory", lambda: 63_000_000)
+    monkeypatch.setattr(memory_budget, "has_free_swap", lambda: False)
+
+    with pytest.raises(RetryError, match="the server has too little free memory for this query"):
+        ask_confined(SPILLING)
+
+    assert list_query_processes() == [], "its memory is free again"
+    assert ask_confined(SMALL)[0]["n"] == 42
+
+
+@pytest.mark.parametrize(("free_mb", "has_swap"), [(65, False), (1, True)])
+def test_large_query_goes_on_while_there_is_memory_or_swap(monkeypatch, free_mb, has_swap):
+    monkeypatch.setattr(memory_budget, "read_free_memory", lambda: free_mb * 10**6)
+    monkeypatch.setattr(memory_budget, "has_free_swap", lambda: has_swap)
+
+    assert ask_confined(SPILLING)[0]["n"] == 89_999

@@ -6,7 +6,7 @@ import pytest
 
 from edgewater.limits import MIB
 from edgewater.system.processes import allocators
-from edgewater.system.processes.machine_memory import read_free_memory, read_memory_bytes
+from edgewater.system.processes.machine_memory import has_free_swap, read_free_memory, read_memory_bytes
 from stream_jobs.engine import sql_engine
 
 PHYSICAL = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
@@ -71,3 +71,10 @@ def test_refreshes_use_fewer_threads_with_little_memory(monkeypatch, memory_mib,
     monkeypatch.setattr(sql_engine, "read_memory_bytes", lambda: memory_mib * MIB)
     monkeypatch.setattr(os, "cpu_count", lambda: 4)
     assert sql_engine.build_refresh_limits().threads == threads
+
+
+@pytest.mark.parametrize(("free_kib", "expected"), [(0, False), (1024, True)])
+def test_swap_counts_only_while_some_of_it_is_free(tmp_path, free_kib, expected):
+    (tmp_path / "proc").mkdir()
+    (tmp_path / "proc/meminfo").write_text(f"SwapTotal:  1024 kB\nSwapFree:  {free_kib} kB\n")
+    assert has_free_swap(tmp_path) is expected
