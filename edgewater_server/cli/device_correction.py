@@ -58,8 +58,8 @@ def add_correction_command(commands: Any) -> None:
         "correct-readings",
         _correct_readings,
         "scale or shift the values of a period, or rename a reading",
-        "  edgewater devices correct-readings pump-7 --name flow --scale 0.1 \\\n"
-        "      --from 2026-07-06T00:00+02:00 --to 2026-07-13T00:00+02:00\n"
+        "  edgewater devices correct-readings pump-7 --name flow --scale 0.1"
+        " --from 2026-07-06T00:00+02:00 --to 2026-07-13T00:00+02:00\n"
         "  edgewater devices correct-readings 'boiler-*' --name temprature --rename temperature\n",
     )
     add_period_arguments(parser, _TIME_FORMATS, "the name or pattern of the readings to correct; may be repeated")
