@@ -194,13 +194,15 @@ def test_figures_of_a_period_are_true(ways, way, table, period_name):
 def test_readings_across_their_retention_say_from_when_they_are_true(ways, way):
     truth = ways.site.truth
     start, end = find_period(truth, "end of the readings")
-    sql = f"SELECT ts::DATE::VARCHAR, sum(value) FROM readings WHERE ts >= '{start}' AND ts < '{end}' GROUP BY ALL"
-    rows, note = ask(ways, way, sql)
+    # A sum of the inverter's totals has more than the ten digits that pages show.
+    condition = f"ts >= '{start}' AND ts < '{end}' AND device <> '{INVERTER}'"
+    rows, note = ask(ways, way, f"SELECT ts::DATE::VARCHAR, sum(value) FROM readings WHERE {condition} GROUP BY ALL")
 
     assert "readings_1m still covers that time" in note
     complete_from = datetime.fromisoformat(note.partition("Rows of readings before ")[2][:22])
     first_day = day_of(complete_from) + DAY
-    days = summarize(truth.numbers(start=start_of(first_day), end=end), lambda row: str(day_of(row.ts)))
+    numbers = [row for row in truth.numbers(start=start_of(first_day), end=end) if row.device != INVERTER]
+    days = summarize(numbers, lambda row: str(day_of(row.ts)))
     assert len(days) >= 13
     assert [row for row in rows if row[0] >= str(first_day)] == sorted((day, days[day].sum) for day in days)
 

@@ -27,7 +27,8 @@ function inParentheses(remarks) {
 export function CounterUse({ counter, unit, cursorAt }) {
   const bar = findPeriod(counter.bars, cursorAt);
   if (bar) {
-    return html`<span>${amount(QUALIFIERS[bar.quality], bar.use, unit)}${inParentheses([bar.is_guessed && GUESSED])}</span>`;
+    const remark = inParentheses([bar.is_guessed && GUESSED]);
+    return html`<span>${amount(QUALIFIERS[bar.quality], bar.use, unit)}${remark}</span>`;
   }
   const remarks = inParentheses([describeGaps(counter), counter.is_guessed && GUESSED]);
   return html`<span>total ${amount(qualifyTotal(counter), counter.total, unit)}${remarks}</span>`;
