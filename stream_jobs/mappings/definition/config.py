@@ -20,7 +20,7 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import BATCH_COLUMNS_MAX, COLUMN_NAME_CHARACTERS_MAX
 from edgewater.protocol.streams import READINGS, check_user_stream
 from edgewater.settings.error_collection import skip_on_error
@@ -38,7 +38,7 @@ from .config_keys import ENTRIES_MAX, KEYS, apply_check, check_keys, format_unkn
 from .key_checks import describe_changed_keys, find_misspelled_ranges, find_useless_entries, find_useless_keys
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
-from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source
+from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source, parse_topic_filters
 from .topic_patterns import NameTemplate, compile_pattern
 
 __all__ = ["COLUMN_TYPES", "ENTRIES_MAX", "KEYS", "load_mappings", "parse_document", "parse_mappings"]
@@ -121,12 +121,8 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         table.fail(format_unknown("preset", preset_name, list(PRESETS)), "preset")
 
     kafka = parse_kafka_topic(table)
-    topic = table.text("topic")
-    topic_in_key = bool(kafka and (topic or preset))
-    topic = topic or ("#" if http_token else _choose_default_topic(kafka, preset))
-    if not topic:
-        table.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset, kafka or http_token')
-    apply_check(table, "topic", _check_topic_filter, topic)
+    topics = parse_topic_filters(table, default="#" if http_token else _choose_default_topic(kafka, preset))
+    topic_in_key = bool(kafka and (table.values.get("topic") or preset))
     if preset is None and "device" not in table:
         table.fail('this mapping has no device; write device = "{1}" for level 1 of the topic, counted from 0')
 
@@ -155,7 +151,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
 
     return Mapping(
         name=name,
-        topic=topic,
+        topics=topics,
         mqtt=apply_check(table, "mqtt", check_broker_urls, table.text("mqtt")),
         kafka=kafka,
         source=parse_source(table),
@@ -166,6 +162,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         format=payload_format,
         rebirth=table.flag("rebirth"),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
+        ends_offline=tuple(table.values.get("ends_offline", ())),
         device_digests=table.flag("device_digests"),
         rules=rules,
         warnings=warnings,
@@ -217,13 +214,6 @@ def _parse_series_naming(table: TomlTable) -> SeriesNaming:
         # `ignore` and templates write a tag as `tags.host`, so that spelling works here too.
         kept_tags = frozenset(key for tag in table.values["tags"] for key in (tag, tag.removeprefix("tags.")))
     return SeriesNaming(kept_tags, table.flag("tag_keys"))
-
-
-def _check_topic_filter(topic: str) -> str:
-    compile_pattern(topic)
-    if "#" in topic[:-1] or "\0" in topic:
-        raise RejectError(f"topic {quote_value(topic)}: an MQTT broker accepts # only as the last level")
-    return topic
 
 
 def _parse_columns(table: TomlTable, stream: str) -> tuple[ColumnRule, ...]:

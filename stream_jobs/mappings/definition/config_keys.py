@@ -18,7 +18,7 @@ ENTRIES_MAX = 1000
 
 KEYS: Map[str, tuple[str, str]] = {
     "name": ("text", "name of the mapping; also names its MQTT session and the function of its rows"),
-    "topic": ("text", "MQTT filter to subscribe to, such as plant/+/state"),
+    "topic": ("text or list", "MQTT filter to subscribe to, such as plant/+/state, or several that do not overlap"),
     "mqtt": ("text", "its broker, such as mqtt://192.168.1.5 (default: `mqtt` in the section [mapping])"),
     "kafka": ("text", "a Kafka topic to read instead: {0} is its name, {1} the record's key; see docs/mappings.md"),
     "bootstrap_servers": ("text", "the Kafka that has the topic: host:port[,host:port...] (default: the log)"),
@@ -58,6 +58,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "units": ("list", 'units to drop after a number, such as ["C"] for "21.5 C"'),
     "scale": ("table", 'reading = the factor for its values, as in { temperature = 0.1, "*.voltage" = 0.001 }'),
     "offset": ("table", "reading = the number to add to its values, after the scale"),
+    "ends_offline": ("list", 'readings whose values end when their device goes offline, as in ["power", "*.apower"]'),
     "columns": ("table", 'column = type, or { type = "int64", field = "a.b" }; for streams other than readings'),
 }
 """Maps each key to its TOML type and its description."""
@@ -67,8 +68,9 @@ def format_unknown(kind: str, name: str, choices: list[str]) -> str:
     return f"there is no {kind} {quote_value(name)}; {suggest_name(name, choices, 'choose from')}"
 
 
-_KINDS: Map[str, tuple[type[Any], str]] = {
+_KINDS: Map[str, tuple[type[Any] | tuple[type[Any], ...], str]] = {
     "text": (str, 'text in quotes, as in key = "..."'),
+    "text or list": ((str, list), 'text in quotes, as in key = "...", or a list of such texts'),
     "boolean": (bool, "true or false"),
     "list": (list, 'a list of strings, as in ["a", "b"]'),
     "table": (dict, "a table, as in { a = 1 }"),

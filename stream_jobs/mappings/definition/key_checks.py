@@ -17,7 +17,7 @@ from .rules import MappingRule
 __all__ = ["describe_changed_keys", "find_misspelled_ranges", "find_useless_entries", "find_useless_keys"]
 
 _FORMAT_KEYS = ("time", "time_format", "value", "items")
-_READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset")
+_READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset", "ends_offline")
 _TEMPLATE_KEYS = ("device", "reading", "prefix", "time")
 _DASHED_LEVELS = re.compile(r"\{(-?\d{1,3})-(\d{1,3})\}")
 _FLAT_PRESETS = ("senml", "telegraf")

@@ -83,10 +83,11 @@ class MappingRule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mapping:
-    """One `[[mappings]]` table. `topic` is the MQTT filter to subscribe to, or the filter for other sources."""
+    """One `[[mappings]]` table. `topics` are the MQTT filters to subscribe to, or those for other sources."""
 
     name: str
-    topic: str
+    topics: tuple[str, ...]
+    """At least one filter. No topic matches two of them."""
     mqtt: str = ""
     """The mapping's own brokers, or "" to use those of the process."""
     kafka: str = ""
@@ -104,6 +105,8 @@ class Mapping:
     rebirth: bool = False
     """Whether to ask a Sparkplug node for its birth messages when its aliases are not known."""
     ignore_topics: tuple[str, ...] = ()
+    ends_offline: tuple[str, ...] = ()
+    """The readings whose values end when their device goes offline. `*` stands for any text."""
     device_digests: bool = False
     """Whether a device name that is too long ends with a digest, instead of being cut."""
     rules: tuple[MappingRule, ...]
@@ -115,6 +118,11 @@ class Mapping:
     """The file and line of the definition, for messages."""
     definition: str = field(default="", repr=False)
     """The keys and values that have an effect. It tells whether a saved file has changed this mapping."""
+
+    @property
+    def topic(self) -> str:
+        """The filters as one text, for messages and the status."""
+        return ", ".join(self.topics)
 
     @property
     def uses_mqtt(self) -> bool:
@@ -137,9 +145,13 @@ class Mapping:
             return self.kafka
         return text if self.topic_in_key else f"{self.kafka}/{text}"
 
+    def matches(self, topic: str) -> bool:
+        """Return True if the topic matches one of the filters."""
+        return any(topic_matches(topic_filter, topic) for topic_filter in self.topics)
+
     def rule_for(self, topic: str) -> MappingRule | None:
         """Return the rule that applies to the topic, or None if the topic is skipped."""
-        if not topic_matches(self.topic, topic) or self.ignores(topic):
+        if not self.matches(topic) or self.ignores(topic):
             return None
         # Only the subscription keeps `$` topics from wildcards.
         for rule in self.rules:

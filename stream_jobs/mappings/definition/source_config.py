@@ -1,8 +1,9 @@
-"""Parse the keys of a `[[mappings]]` table that name its source: MQTT brokers, a Kafka topic or an HTTP token."""
+"""Parse the keys of a `[[mappings]]` table that name its source: filters, brokers, a Kafka topic or an HTTP token."""
 
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 
 from edgewater.errors import SettingsError, quote_value
@@ -15,9 +16,11 @@ from edgewater.settings.values import check_value
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .config_keys import apply_check
+from .topic_patterns import compile_pattern, find_common_filter
 
-__all__ = ["check_broker_urls", "parse_http_token", "parse_kafka_topic", "parse_source"]
+__all__ = ["check_broker_urls", "parse_http_token", "parse_kafka_topic", "parse_source", "parse_topic_filters"]
 
+FILTERS_MAX = 32
 _KAFKA_TOPIC = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9_.-]{1,249}\Z")
 _SOURCE_KEYS = (
     "bootstrap_servers",
@@ -29,6 +32,32 @@ _SOURCE_KEYS = (
     "ca_file",
 )
 _OWN_TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES)
+
+
+def parse_topic_filters(table: TomlTable, default: str) -> tuple[str, ...]:
+    """Return the filters in `topic`, which is a text or a list, or else `default`."""
+    value = table.values.get("topic", "")
+    if value == "" and not default:
+        table.fail('this mapping has no topic; write topic = "..." (an MQTT filter), preset, kafka or http_token')
+    filters = tuple(value) if isinstance(value, list) else (value or default,)
+    if not 1 <= len(filters) <= FILTERS_MAX:
+        table.fail(f"topic has {len(filters)} filters; write 1 to {FILTERS_MAX}", "topic")
+
+    for topic in filters:
+        apply_check(table, "topic", compile_pattern, topic)
+        if "#" in topic[:-1] or "\0" in topic:
+            table.fail(f"topic {quote_value(topic)}: an MQTT broker accepts # only as the last level", "topic")
+        if "http_token" in table and topic.startswith("/"):
+            table.fail("a request's topic is its path without the first slash; remove that slash", "topic")
+
+    for first, second in itertools.combinations(filters, 2):
+        if common := find_common_filter(first, second):
+            table.fail(
+                f"the filters {quote_value(first)} and {quote_value(second)} overlap in {quote_value(common)}, "
+                "whose messages a broker may deliver twice; remove or narrow one of them",
+                "topic",
+            )
+    return filters
 
 
 def parse_kafka_topic(table: TomlTable) -> str:
@@ -60,9 +89,6 @@ def parse_http_token(table: TomlTable) -> str:
     for key in ("mqtt", "kafka"):
         if key in table:
             table.fail(f"a mapping reads from {key} or takes HTTP requests; write two mappings for both", key)
-    topic = table.values.get("topic")
-    if isinstance(topic, str) and topic.startswith("/"):
-        table.fail("a request's topic is its path without the first slash; remove that slash", "topic")
     return reference
 
 

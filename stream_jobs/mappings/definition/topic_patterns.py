@@ -14,12 +14,21 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import zip_longest
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import sanitize_device_name
 from edgewater.text.plurals import count_of
 
-__all__ = ["KEY_FIELD", "FieldGetter", "NameTemplate", "compile_pattern", "to_device_name", "topic_matches"]
+__all__ = [
+    "KEY_FIELD",
+    "FieldGetter",
+    "NameTemplate",
+    "compile_pattern",
+    "find_common_filter",
+    "to_device_name",
+    "topic_matches",
+]
 
 TEMPLATE_CHARACTERS_MAX = 256
 _FIELD_CHARACTERS_MAX = 16_384
@@ -63,6 +72,24 @@ def topic_matches(text: str, topic: str) -> bool:
     if topic.startswith("$") and text[:1] in ("+", "#"):
         return False
     return compile_pattern(text).fullmatch(topic) is not None
+
+
+def find_common_filter(first: str, second: str) -> str:
+    """Return the filter for the topics that match both MQTT filters, or "" if there are none."""
+    if first.startswith("$") != second.startswith("$"):
+        return ""
+
+    first_levels, second_levels = first.split("/"), second.split("/")
+    common: list[str] = []
+    for position, (left, right) in enumerate(zip_longest(first_levels, second_levels)):
+        if left == "#":
+            return "/".join(common + second_levels[position:])
+        if right == "#":
+            return "/".join(common + first_levels[position:])
+        if left is None or right is None or (left != right and "+" not in (left, right)):
+            return ""
+        common.append(right if left == "+" else left)
+    return "/".join(common)
 
 
 class NameTemplate:
