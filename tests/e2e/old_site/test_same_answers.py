@@ -149,6 +149,11 @@ def ask(ways, way, sql):
     return sorted(tuple(map(parse_cell, row)) for row in rows), note
 
 
+def keep_all_digits(way, sql):
+    """Tables on pages show ten digits of a number, and a sum of the inverter's totals has more. Texts stay whole."""
+    return f"SELECT COLUMNS(*)::VARCHAR FROM ({sql})" if way in ("page", "panel") else sql
+
+
 def find_period(truth, name):
     """Return the start and the end of some whole days of the site."""
     today = truth.today
@@ -185,7 +190,7 @@ def compute_figures(truth, period, devices=None):
 )
 def test_figures_of_a_period_are_true(ways, way, table, period_name):
     period = find_period(ways.site.truth, period_name)
-    rows, note = ask(ways, way, select_figures(table, period))
+    rows, note = ask(ways, way, keep_all_digits(way, select_figures(table, period)))
     assert rows == compute_figures(ways.site.truth, period)
     assert not note
 
@@ -194,15 +199,13 @@ def test_figures_of_a_period_are_true(ways, way, table, period_name):
 def test_readings_across_their_retention_say_from_when_they_are_true(ways, way):
     truth = ways.site.truth
     start, end = find_period(truth, "end of the readings")
-    # A sum of the inverter's totals has more than the ten digits that pages show.
-    condition = f"ts >= '{start}' AND ts < '{end}' AND device <> '{INVERTER}'"
-    rows, note = ask(ways, way, f"SELECT ts::DATE::VARCHAR, sum(value) FROM readings WHERE {condition} GROUP BY ALL")
+    sql = f"SELECT ts::DATE::VARCHAR, sum(value) FROM readings WHERE ts >= '{start}' AND ts < '{end}' GROUP BY ALL"
+    rows, note = ask(ways, way, keep_all_digits(way, sql))
 
     assert "readings_1m still covers that time" in note
     complete_from = datetime.fromisoformat(note.partition("Rows of readings before ")[2][:22])
     first_day = day_of(complete_from) + DAY
-    numbers = [row for row in truth.numbers(start=start_of(first_day), end=end) if row.device != INVERTER]
-    days = summarize(numbers, lambda row: str(day_of(row.ts)))
+    days = summarize(truth.numbers(start=start_of(first_day), end=end), lambda row: str(day_of(row.ts)))
     assert len(days) >= 13
     assert [row for row in rows if row[0] >= str(first_day)] == sorted((day, days[day].sum) for day in days)
 
