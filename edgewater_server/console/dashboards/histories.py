@@ -57,8 +57,8 @@ class Histories:
         for reading, restarts in counters.items():
             if (reading, width) in self._uses:
                 continue
-            if kept := find_answer(self._snapshot, self._make_use_key(reading, restarts, width)):
-                self._uses[reading, width] = kept
+            if cached_uses := find_answer(self._snapshot, self._make_use_key(reading, restarts, width)):
+                self._uses[reading, width] = cached_uses
             else:
                 unknown[reading] = restarts
 

@@ -1,4 +1,4 @@
-"""What each rule of `counter_increase` must see of a counter, as conditions on hours or minutes.
+"""Define the hours or minutes of a counter that each rule of `counter_increase` must see.
 
 An *event* is a step that a rule may judge: a fall, a leap, or a number that is not finite. The rule looks at the
 changes around it, which are its *margin*. Anywhere else the counter only rises, and a few of its readings are enough.
