@@ -12,6 +12,7 @@ from edgewater.text.plurals import count_of
 
 from .base import Count, Status, Time
 from .conditions import Condition, make_warning
+from .unread_topics import UnreadTopicEntry, list_unread_notes
 
 __all__ = [
     "DropEntry",
@@ -84,6 +85,7 @@ class MqttStatus(Status):
     handshakes_refused: Count = 0
     refused_clients: Sequence[RefusedClientEntry] = ()
     journal_problems: Sequence[JournalProblemEntry] = ()
+    unread_topics: Sequence[UnreadTopicEntry] = ()
 
     def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
@@ -116,6 +118,7 @@ class MqttStatus(Status):
 
     def find_warnings(self, part: str) -> Iterator[Condition]:
         yield from super().find_warnings(part)
+        yield from list_unread_notes(part, self.unread_topics)
 
         for client in [*filter(is_warning, self.refused_clients)][:WARNINGS_MAX]:
             text = f"{part} {describe_refusal(client)} ({count_of(client['count'], 'time')})"

@@ -11,6 +11,7 @@ from edgewater.text.units import format_duration
 
 from .base import Count, Number, Status, Time
 from .conditions import Condition, make_warning
+from .unread_topics import UnreadTopicEntry, list_unread_notes
 
 __all__ = [
     "BridgeStatus",
@@ -162,6 +163,7 @@ class MappingStatus(SourceStatus):
     """The reason for that."""
     broken_links: Sequence[str] = ()
     """What a service that has a partner cannot reach."""
+    unread_topics: Sequence[UnreadTopicEntry] = ()
 
     def owns_mapping(self, name: str, source_ids: Sequence[str]) -> bool:
         """Return True if the service runs this mapping, and not another site's of the same name."""
@@ -179,6 +181,10 @@ class MappingStatus(SourceStatus):
         if self.config_error:
             text = f"cannot load the saved mappings: {self.config_error}; their last good version is in use"
             yield Condition(part, part, text, cause="config")
+
+    def find_warnings(self, part: str) -> Iterator[Condition]:
+        yield from super().find_warnings(part)
+        yield from list_unread_notes(part, self.unread_topics)
 
 
 class DeviceEntry(TypedDict, total=False):
