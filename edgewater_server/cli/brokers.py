@@ -165,7 +165,7 @@ def _list_mapping_topics(file: Path | None) -> list[str]:
         return []
     from stream_jobs.mappings.definition.config import load_mappings
 
-    return [mapping.topic for mapping in load_mappings(file) if mapping.uses_mqtt]
+    return [topic for mapping in load_mappings(file) if mapping.uses_mqtt for topic in mapping.topics]
 
 
 def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:

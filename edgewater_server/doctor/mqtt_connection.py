@@ -74,7 +74,7 @@ def _list_mapping_checks(file: Path, default_urls: str) -> Iterator[_Check]:
         urls = (mapping.mqtt or default_urls) if mapping.uses_mqtt else ""
         for url in parse_broker_urls(urls) if urls else ():
             probe = functools.partial(
-                MqttProbe, url, mapping.consumer_name, [mapping.topic], identity=settings.identity
+                MqttProbe, url, mapping.consumer_name, list(mapping.topics), identity=settings.identity
             )
             yield functools.partial(_check_access, f"mapping {mapping.name}", url, probe, settings.mqtt_version, "")
 

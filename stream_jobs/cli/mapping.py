@@ -36,7 +36,6 @@ from stream_jobs.mappings.decoding.unused_entries import find_unused_entries
 from stream_jobs.mappings.definition.config import KEYS, load_mappings
 from stream_jobs.mappings.definition.presets import PRESETS
 from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
-from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 
@@ -230,7 +229,7 @@ def _run_check(arguments: argparse.Namespace) -> int:
             if mapping.upgrade_note:
                 print(f"  note: {mapping.upgrade_note}")
         return 0
-    matching = [mapping for mapping in mappings if topic_matches(mapping.topic, arguments.topic)]
+    matching = [mapping for mapping in mappings if mapping.matches(arguments.topic)]
     if not matching:
         available = ", ".join(f"{mapping.name} ({mapping.topic})" for mapping in mappings)
         raise SettingsError(f"no mapping matches the topic {arguments.topic}; there are {available}")

@@ -161,6 +161,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         preset=preset_name,
         format=payload_format,
         rebirth=table.flag("rebirth"),
+        keep_alive=_parse_portal_ids(table),
         ignore_topics=(*(preset.ignore_topics if preset else ()), *ignored),
         ends_offline=tuple(table.values.get("ends_offline", ())),
         device_digests=table.flag("device_digests"),
@@ -206,6 +207,16 @@ def _parse_format(table: TomlTable) -> str:
     if name in _FORMAT_PRESETS and table.values.get("preset", _FORMAT_PRESETS[name]) != _FORMAT_PRESETS[name]:
         table.fail(f"format {name} works without a preset, or with {_FORMAT_PRESETS[name]}", "preset")
     return name
+
+
+def _parse_portal_ids(table: TomlTable) -> tuple[str, ...]:
+    portal_ids = tuple(table.values.get("keep_alive", ()))
+    if portal_ids and (table.text("preset") != "victron" or "kafka" in table or "http_token" in table):
+        table.fail('keep_alive is for a mapping of MQTT topics with preset = "victron"', "keep_alive")
+    for portal_id in portal_ids:
+        if _NAME.match(portal_id) is None:
+            table.fail(f"keep_alive has {quote_value(portal_id)}; write the PORTAL of N/PORTAL/...", "keep_alive")
+    return portal_ids
 
 
 def _parse_series_naming(table: TomlTable) -> SeriesNaming:

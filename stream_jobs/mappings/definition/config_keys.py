@@ -35,6 +35,7 @@ KEYS: Map[str, tuple[str, str]] = {
         "boolean",
         "for format sparkplug: ask a node for its births if its aliases are unknown (default: false)",
     ),
+    "keep_alive": ("list", "for preset victron: the portal ids of the GX devices to which it publishes keep-alives"),
     "device": ("text", "the device: {1} is level 1 of the topic from 0, {1:} several levels, {field:a.b} a field"),
     "device_digests": ("boolean", "end a device's name with a digest if it is too long, instead of cutting it"),
     "stream": ("text", "stream of the rows (default: readings)"),

@@ -104,6 +104,8 @@ class Mapping:
     """The encoding of the payloads; see `formats/parsers.py`."""
     rebirth: bool = False
     """Whether to ask a Sparkplug node for its birth messages when its aliases are not known."""
+    keep_alive: tuple[str, ...] = ()
+    """The portal ids of the Victron devices that get keep-alives."""
     ignore_topics: tuple[str, ...] = ()
     ends_offline: tuple[str, ...] = ()
     """The readings whose values end when their device goes offline. `*` stands for any text."""

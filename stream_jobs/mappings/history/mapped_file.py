@@ -92,7 +92,7 @@ class MappedFile:
         self._has_mapping = not definition.startswith(_LINE_PROTOCOL)
         self._path = path
         self._is_topic_given = bool(topic)
-        self._topic = topic or re.sub(r"[+#]", "", mapping.topic)
+        self._topic = topic or re.sub(r"[+#]", "", mapping.topics[0])
         self._names_devices = names_devices
         rules = tuple(dataclasses.replace(rule, keeps_old_times=True) for rule in mapping.rules)
         self._mapping = dataclasses.replace(mapping, rules=rules)
@@ -155,9 +155,9 @@ class MappedFile:
             raise SettingsError(f"--time-unit is {quote_value(options.time_unit)}; choose from {', '.join(TIME_UNITS)}")
 
     def _check_topic(self) -> None:
-        """Check the topic for points. Its default, the filter without wildcards, will not do if names depend on it."""
+        """Check the topic for points. The default, which comes from the first filter, must not affect names."""
         mapping = self._mapping
-        is_open = not self._is_topic_given and self._topic != mapping.topic
+        is_open = not self._is_topic_given and mapping.topics != (self._topic,)
         templates = [template for rule in mapping.rules for template in (rule.device, rule.reading, rule.prefix)]
         if is_open and any(template and _TOPIC_LEVEL.search(template.text) for template in templates):
             raise SettingsError(

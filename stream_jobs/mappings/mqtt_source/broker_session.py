@@ -11,6 +11,7 @@ from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.vendors.victron import KeepAliveSchedule
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
 from stream_jobs.service_alerts import DataLoss
@@ -60,6 +61,7 @@ class BrokerSession:
         """The handler from before the last change of the topic, for the messages that were on their way."""
         self._takes_messages = True
         self._is_unsubscribing = False
+        self._keep_alives = KeepAliveSchedule()
 
         broker = parse_mqtt_url(url).host_and_port
         self._file = SubscriptionFile(settings.run_dir, mapping.consumer_name, broker, alert)
@@ -73,12 +75,12 @@ class BrokerSession:
         connection = PersistentConnection(
             self.url,
             self.client_id,
-            [mapping.topic],
+            list(mapping.topics),
             self._receive,
             self._on_connect,
             version=self.mqtt_version,
             identity=self._settings.identity,
-            stale_filters=[name for name in self._earlier_filters if name != mapping.topic],
+            stale_filters=[name for name in self._earlier_filters if name not in mapping.topics],
             is_new_topic=self._is_new_topic,
         )
         self._sign_in(connection)
@@ -152,7 +154,7 @@ class BrokerSession:
     def get_handler(self, topic: str) -> MappingMessageHandler:
         """Return the version of the mapping that has subscribed to this topic."""
         earlier = self._earlier_handler
-        if earlier is None or topic_matches(self.mapping.topic, topic):
+        if earlier is None or self.mapping.matches(topic):
             return self.handler
         return earlier
 
@@ -167,19 +169,27 @@ class BrokerSession:
         earlier = self.handler
         self.handler = handler
         self.mapping = mapping = handler.mapping
+        if mapping.definition != earlier.mapping.definition:
+            self._keep_alives.restart()
         if mapping.name != earlier.mapping.name:
             self._file.rename(mapping.consumer_name, self._kept_client_id)
             self._sign_in(self.connection)
-        if mapping.topic == earlier.mapping.topic:
+        if set(mapping.topics) == set(earlier.mapping.topics):
             return
 
         self._earlier_handler = earlier
         record = self._file.record
         self._earlier_filters = record.filters
         if record.filters:  # Otherwise the first connection records it.
-            filters = tuple(dict.fromkeys((mapping.topic, *record.filters)))
+            filters = tuple(dict.fromkeys((*mapping.topics, *record.filters)))
             self._file.save(SubscriptionRecord(filters, record.was_resumed, self._kept_client_id))
-        self.connection.subscribe([mapping.topic])
+        self.connection.subscribe(list(mapping.topics))
+
+    def send_keep_alives(self, now_s: float) -> None:
+        """Publish the keep-alives that are due, once the subscription for their answers is in place."""
+        if self.connection.connected:
+            for topic, payload in self._keep_alives.take_due(self.mapping.keep_alive, now_s):
+                self.connection.publish_qos0(topic, payload)
 
     def unsubscribe(self) -> None:
         """Ask the broker for no further messages. Those that it has sent already are still taken."""
@@ -204,12 +214,13 @@ class BrokerSession:
         return "" if self.client_id == self.mapping.consumer_name else self.client_id
 
     def _is_new_topic(self, topic: str) -> bool:
-        """Return True if the mapping's filter is known not to have covered the topic before its last change."""
+        """Return True if the mapping's filters are known not to have covered the topic before their last change."""
         return bool(self._earlier_filters) and not any(topic_matches(name, topic) for name in self._earlier_filters)
 
     def _on_connect(self, session_present: bool) -> None:
         self.acknowledgements.on_connect(session_present)
         self.handler.on_connect()
+        self._keep_alives.restart()
 
         record = self._file.record
         is_session_expected = record.was_resumed or (not self._is_embedded and bool(record.filters))
@@ -225,11 +236,11 @@ class BrokerSession:
     def forget_removed_filters(self) -> None:
         """Update the record once the broker has confirmed that the earlier filters are removed."""
         record = self._file.record
-        if len(record.filters) > 1 and self.connection.connected:
+        if len(record.filters) > len(self.mapping.topics) and self.connection.connected:
             self._save_filters(was_resumed=record.was_resumed)
 
     def _save_filters(self, *, was_resumed: bool) -> None:
-        filters = tuple(dict.fromkeys((self.mapping.topic, *self.connection.stale_filters)))
+        filters = tuple(dict.fromkeys((*self.mapping.topics, *self.connection.stale_filters)))
         self._file.save(SubscriptionRecord(filters, was_resumed, self._kept_client_id))
 
     def acknowledge(self) -> None:
