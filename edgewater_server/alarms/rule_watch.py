@@ -30,6 +30,7 @@ from lake.devices.registry import get_registry_version
 from lake.names.watch import NameWatch
 
 from .coverage import CoverageMeter, RuleCoverage
+from .mapped_words import check_mapped_words
 from .table import ALARMS, CALLS, MESSAGES
 
 __all__ = ["RuleWatch", "read_presence"]
@@ -54,14 +55,22 @@ def read_presence(directory: Path, rules: AlarmConfig) -> list[DevicePresence]:
 
 
 class RuleWatch(NameWatch):
-    """Checks the rules that `get_rules` returns, which change when their file is saved."""
+    """Checks the rules that `get_rules` returns, which change when their `file` is saved."""
 
     def __init__(
-        self, lake: Commits, get_rules: Callable[[], AlarmConfig], directory: Path, clock: Clock | None = None
+        self,
+        lake: Commits,
+        get_rules: Callable[[], AlarmConfig],
+        directory: Path,
+        clock: Clock | None = None,
+        *,
+        file: Path | None = None,
     ) -> None:
         super().__init__(lake, lambda _: list_rule_references(get_rules()))
         self._get_rules = get_rules
         self._directory = directory
+        self._file = file
+        self._word_warnings: dict[str, str] = {}
         self._clock = clock or SystemClock()
         self._meter = CoverageMeter()
         self._inputs: object = None
@@ -118,9 +127,15 @@ class RuleWatch(NameWatch):
             self._meter.forget_devices()
             self._forget_at_s = now_s + _FORGET_INTERVAL_S
 
+        are_rules_new = self._measured is None or self._measured[0] is not rules
+        if are_rules_new and self._file is not None:
+            self._word_warnings = check_mapped_words(rules, self._file)
+
         started_s = time.thread_time()
         presence = read_presence(self._directory, rules)
         coverages = self._meter.measure(self._lake.snapshot(), rules, presence, unmatched)
+        for name, warning in self._word_warnings.items():
+            coverages[name].warning = warning  # It is more precise than "has sent it only as a number".
         pause_s = min(_PAUSE_FACTOR * (time.thread_time() - started_s), _PAUSE_MAX_S)
 
         # Devices tend to arrive just after a start or an edit, whose measurement also costs far more than the next.

@@ -11,6 +11,7 @@ from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
+from edgewater_server.alarms.mapped_words import check_mapped_words
 from edgewater_server.alarms.rule_watch import read_presence
 from lake.commits import open_commits
 from lake.names.checker import check_names
@@ -35,12 +36,23 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     findings = Findings()
     findings.errors += rules.address_errors
     findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
+    findings.warnings += _describe_missed_words(file, rules)
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
     if lake is not None and (rules.alarms or rules.results):
         with findings.recording_error():
             findings.warnings += _describe_blind_rules(TomlFile.read(file), rules, directory, lake, job_tables)
     return findings
+
+
+def _describe_missed_words(file: Path, rules: AlarmConfig) -> list[str]:
+    warnings = check_mapped_words(rules, file)
+    if not warnings:
+        return []
+
+    document = TomlFile.read(file)
+    names = [table.get("name") if isinstance(table, dict) else None for table in document.tables["alarms"]]
+    return [f"{document.location('alarms', names.index(name))}: {warning}" for name, warning in warnings.items()]
 
 
 def _describe_blind_rules(

@@ -120,6 +120,7 @@ def _add_subcommand(
 def _check_rules(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.audiences import check_audiences, list_excluded, list_operators
     from edgewater_server.alarms.definition.config import AlarmConfig
+    from edgewater_server.alarms.mapped_words import check_mapped_words
 
     rules = AlarmConfig(arguments.config)
     if rules.address_errors:
@@ -137,6 +138,8 @@ def _check_rules(arguments: argparse.Namespace) -> int:
         print(f"  built-in alarms notify {', '.join(operators) or 'nobody'}")
 
     _print_coverage_warnings(coverages)
+    for warning in check_mapped_words(rules, arguments.config).values():
+        print(f"warning: {escape_text(warning)}", file=sys.stderr)
     for notice in check_audiences(rules):
         print(f"warning: {escape_text(notice['text'])}", file=sys.stderr)
     return 0

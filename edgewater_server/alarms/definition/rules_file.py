@@ -24,7 +24,7 @@ class RulesFile:
     """The rules in `file`. Raise SettingsError if they are invalid at the start. Later, `error` says so."""
 
     def __init__(self, file: Path, clock: Clock) -> None:
-        self._file = file
+        self.file = file
         self._clock = clock
         self._version = file_version(locate(file))
         self._empty_version: object = None
@@ -34,11 +34,11 @@ class RulesFile:
 
     def reload(self) -> bool:
         """Reload the file if it has changed. Return True if new rules were loaded."""
-        version = file_version(locate(self._file))
+        version = file_version(locate(self.file))
         if version == self._version:
             return False
 
-        if version != self._empty_version and _is_empty(locate(self._file)):
+        if version != self._empty_version and _is_empty(locate(self.file)):
             # An editor may be writing the file. Zero rules would end every alarm, so look again in a moment.
             self._empty_version = version
             self._empty_until_s = self._clock.monotonic_s() + _EMPTY_GRACE_S
@@ -47,7 +47,7 @@ class RulesFile:
 
         self._version = version
         try:
-            self.rules = AlarmConfig(self._file)
+            self.rules = AlarmConfig(self.file)
             self.error = ""
         except (SettingsError, OSError) as error:
             previous_error = self.error
@@ -55,7 +55,7 @@ class RulesFile:
             if previous_error != self.error:
                 _log.error("%s", self.error)
             return False
-        _log.info("%s was changed: %s", self._file, count_of(len(self.rules.alarms), "alarm"))
+        _log.info("%s was changed: %s", self.file, count_of(len(self.rules.alarms), "alarm"))
         return True
 
 
