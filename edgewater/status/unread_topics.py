@@ -22,7 +22,6 @@ __all__ = [
     "TOPICS_MAX",
     "UnreadTopicEntry",
     "UnreadTopicList",
-    "format_learn_command",
     "is_control_topic",
     "list_unread_notes",
 ]
@@ -92,10 +91,6 @@ class UnreadTopicList:
         return [self.entries[topic] | {"topic": topic[:_CHARACTERS_MAX]} for topic in topics]
 
 
-def format_learn_command(broker: str) -> str:
-    return f"edgewater mapping learn --mqtt {shlex.quote(broker)}"
-
-
 def list_unread_notes(part: str, entries: Sequence[UnreadTopicEntry]) -> Iterator[Condition]:
     """Yield one note for each broker and mapping. With one for each topic, `up` might never stop printing them."""
     groups: dict[tuple[str, str], list[UnreadTopicEntry]] = {}
@@ -107,7 +102,7 @@ def list_unread_notes(part: str, entries: Sequence[UnreadTopicEntry]) -> Iterato
         if unnamed := group[_NAMED_MAX:]:
             topics += f" and at least {count_of(len(unnamed), 'more topic')} (see `edgewater status --json`)"
 
-        advice = f"`{format_learn_command(broker)}` proposes a mapping"
+        advice = f"`edgewater mapping learn --mqtt {shlex.quote(broker)}` proposes a mapping"
         if mapping:
             text = f"mapping {mapping} takes nothing from {topics}; {advice}, and `ignore_topics` hides a topic"
         else:

@@ -115,6 +115,7 @@ def _print_device_table(devices: list[ListedDevice], now_s: float) -> None:
 
     if not devices:
         print("no device has sent anything yet; `edgewater up` runs your functions, `edgewater import` loads files")
+        print("if a sensor publishes already, `edgewater status` names the topics that no mapping reads")
         return
 
     columns = _build_columns(devices[:DEVICES_SHOWN], now_s)

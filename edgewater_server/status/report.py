@@ -13,9 +13,10 @@ from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.base import Status
 from edgewater.status.brokers import MqttStatus
 from edgewater.status.conditions import Condition
-from edgewater.status.ingest import DevicesStatus, SourceStatus
+from edgewater.status.ingest import DevicesStatus, MappingStatus, SourceStatus
 from edgewater.status.jobs import TableHostStatus, WorkerStatus
 from edgewater.status.services import ControllerStatus, DeploymentProblem, UpStatus
+from edgewater.status.unread_topics import TOPICS_MAX, UnreadTopicEntry
 
 from .alarm_summary import find_alarm_status, list_failing_receivers
 from .device_stats import collect_device_stats
@@ -67,6 +68,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "problem_details": [],
         "warnings": [],
         "notes": [],
+        "unread_topics": _collect_unread_topics(now),
         "stack": _describe_stack(stack, running=running),
         "processes": processes,
         "brokers": [get_broker_stats(name, broker) for name, broker in select(MqttStatus)],
@@ -194,6 +196,14 @@ def _collect_tables(observation: StackObservation) -> list[TableEntry]:
                 "notes": table["notes"],
             }
     return [*tables.values()]
+
+
+def _collect_unread_topics(observation: StackObservation) -> list[UnreadTopicEntry]:
+    topics: list[UnreadTopicEntry] = []
+    for status in observation.select_alive(Status).values():
+        if isinstance(status, MqttStatus | MappingStatus) and status.state != "stopped":
+            topics += status.unread_topics[:TOPICS_MAX]
+    return topics
 
 
 def _collect_deployment_problems(observation: StackObservation) -> list[DeploymentProblem]:

@@ -10,6 +10,7 @@ from typing import NotRequired, TypedDict
 
 from edgewater.status.conditions import Level
 from edgewater.status.services import DeploymentProblem, OpenAlarm
+from edgewater.status.unread_topics import UnreadTopicEntry
 
 __all__ = [
     "AlertEntry",
@@ -303,6 +304,7 @@ class StatusReport(TypedDict):
     problem_details: list[ProblemEntry]
     warnings: list[WarningEntry]
     notes: list[WarningEntry]
+    unread_topics: list[UnreadTopicEntry]
     stack: StackSummary | None
     processes: list[ProcessStatus]
     brokers: list[BrokerStats]

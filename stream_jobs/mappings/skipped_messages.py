@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 from edgewater.errors import quote_value
-from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_url
+from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.status.unread_topics import UnreadTopicEntry, UnreadTopicList, is_control_topic
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.definition.rules import Mapping
@@ -92,5 +92,4 @@ def _is_deselected(mapping: Mapping, topic: str) -> bool:
 
 
 def _remove_credentials(url: str) -> str:
-    address = parse_mqtt_url(url)
-    return str(MqttAddress(address.host, address.port, address.tls))
+    return str(parse_mqtt_url(url))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TypedDict, final
 
+from edgewater.status.unread_topics import UnreadTopicEntry
 from edgewater_server.status.report_types import (
     AlertEntry,
     BridgeStats,
@@ -69,6 +70,7 @@ class Overview(TypedDict):
     needs: list[OverviewProblem]
     warnings: list[WarningEntry]
     notes: list[WarningEntry]
+    unread_topics: list[UnreadTopicEntry]
     delays: list[Delay]
     alarm_rules: int
     alarms_open: int
@@ -161,6 +163,7 @@ def build_overview(document: StatusReport) -> Overview:
         "needs": list_problems(document),
         "warnings": document["warnings"],
         "notes": document["notes"],
+        "unread_topics": document["unread_topics"],
         "delays": [],
         "alarm_rules": document["alarm_rules"],
         "alarms_open": document["alarms_open"],

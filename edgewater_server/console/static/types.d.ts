@@ -23,6 +23,12 @@ declare namespace Api {
     since: number | null;
     device: string;
   }
+  interface UnreadTopic {
+    topic: string;
+    sender: string;
+    mapping: string;
+    broker: string;
+  }
   interface Problem {
     level: "bad" | "warn";
     title: string;
@@ -59,7 +65,9 @@ declare namespace Api {
   interface Overview extends Omit<EmptyOverview, "nothing"> {
     needs: Problem[];
     warnings: { text: string }[];
-    notes: { text: string }[];
+    notes: { kind: string; text: string }[];
+    /** A limited viewer does not get these. */
+    unread_topics?: UnreadTopic[];
     alarm_rules: number;
     alarms_open: number;
     open_alarms: { alarm: number; severity: string; device: string; text: string; rule?: string }[];

@@ -60,6 +60,23 @@ def test_pages_show_the_next_step_when_no_device_has_sent_anything(browser: Brow
                 shown(browser, f"{stack.url}/{page}.html", selector, "No device has sent anything yet", size, theme)
 
 
+def test_empty_overview_lists_unread_topics_which_become_a_note_with_the_first_device(
+    browser: Browser, tmp_path: Path
+) -> None:
+    entry = {"sender": "oak at 192.168.1.20", "mapping": "", "broker": "mqtt://127.0.0.1:1883"}
+    with FakeStack(tmp_path) as stack:
+        stack.unread_topics = [entry | {"topic": topic} for topic in ("oak/climate", UGLY[4], UGLY[0] * 2)]
+        stack.write()
+        shown(browser, f"{stack.url}/", "#unread-topics", "mapping learn --mqtt mqtt://127.0.0.1:1883", PHONE)
+        shown(browser, f"{stack.url}/", "#unread-topics", "oak/climateSent by oak at 192.168.1.20", DESK)
+        assert browser.value("$('#well').textContent") == "Messages arrive, but no mapping stores them"
+        assert browser.value("$('#notes')") is None
+
+        stack.devices = [stack.device("cellar")]
+        browser.until("$('#notes')?.textContent.includes('oak/climate') && $('#well').textContent === 'All is well'")
+        assert browser.value("$('#unread-topics')") is None
+
+
 @pytest.mark.extended
 def test_overview_shows_a_warning_until_it_clears(browser: Browser, tmp_path: Path) -> None:
     warning = UnmatchedName("alarm 'too hot'", "reading", UGLY[4] + UGLY[0], "no device has sent yet", "temperature")

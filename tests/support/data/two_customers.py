@@ -10,6 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from edgewater.status.brokers import MqttStatus
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
@@ -156,6 +157,8 @@ def _write_status(folder: Path, other: str, has_zebra: bool) -> None:
     count = len(devices)
     StatusFile(folder, "bridge-devices").write(DevicesStatus(known=count, silent=count - 1, devices=devices))
     StatusFile(folder, "bridge").write(BridgeStatus(ready=True, state="running", waiting_for=f"{other}'s topic"))
+    unread = {"topic": f"{other}/state", "sender": other, "mapping": "", "broker": "mqtt://server"}
+    StatusFile(folder, "mqtt").write(MqttStatus(unread_topics=[unread]))
     alarms = AlarmsStatus(
         alarms_watched=count, alarms_open=count, rules=[[other]], failing_receivers=[f"[to.{other}]: refused"]
     )

@@ -43,6 +43,7 @@ class FakeStack:
         self.directory = directory
         self.devices: list[dict[str, Any]] = []
         self.warnings: list[dict[str, str]] = []
+        self.unread_topics: list[dict[str, str]] = []
         self.alarms: AlarmsStatus | None = None
         """The status of the alarms service, if the stack has one."""
         self.writes = True
@@ -104,9 +105,10 @@ class FakeStack:
                 if name in self.hung:
                     continue
                 counted = {_COUNTS[name]: self._rows} if name in _COUNTS else {}
+                topics = {"unread_topics": self.unread_topics} if name == "mqtt" else {}
                 status_type = get_service_kind(name).status_type
                 StatusFile(run, name).write(
-                    status_type(**fields, **counted, warnings=self.warnings if name == "worker" else [])
+                    status_type(**fields, **counted, **topics, warnings=self.warnings if name == "worker" else [])
                 )
             if self.alarms is not None:
                 StatusFile(run, "alarms").write(self.alarms)

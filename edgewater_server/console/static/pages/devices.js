@@ -147,6 +147,7 @@ function DevicesPage() {
       <h1>Devices</h1>
       <section id="start">
         <p>No device has sent anything yet. A device appears here automatically with its first row.</p>
+        <p>If a sensor publishes already, the <a href="./">overview</a> lists the topics that no mapping reads.</p>
         <p><a class="button" href="./">Show the first steps</a></p>
         <h2>Add a device</h2>
         <${AddDevice} />

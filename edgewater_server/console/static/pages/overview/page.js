@@ -14,6 +14,7 @@ import { mark } from "../../shared/text.js";
 import { CurrentValues, useFleetSummary } from "./current_values.js";
 import { Dashboards, FirstSteps, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
 import { Services, Throughput } from "./services.js";
+import { UnreadTopics } from "./unread_topics.js";
 
 const DEVICES_LISTED = 10;
 const REFRESH_S = 10;
@@ -32,12 +33,20 @@ function isUnused(overview) {
   return isRunning(overview) && !overview.devices.known && !overview.needs.length;
 }
 
+/** @param {Api.Overview} overview */
+function needsFirstMapping(overview) {
+  return isUnused(overview) && Boolean(overview.unread_topics?.length);
+}
+
 /**
  * @param {Api.Overview} overview
  * @param {number | undefined} outOfLimits The number of devices with a value out of limits, once that is known.
  */
 function describeHealth(overview, outOfLimits) {
   const { needs, warnings, alarms_open: openAlarms } = overview;
+  if (needsFirstMapping(overview)) {
+    return "Messages arrive, but no mapping stores them";
+  }
   if (isUnused(overview)) {
     return isLimited
       ? "None of your devices has sent anything yet"
@@ -137,11 +146,14 @@ function StackOverview({ overview, isOffline }) {
   const hasEnded = !isRunning(overview) && !["starting", "stopping"].includes(overview.state);
   const mqttUrl = overview.places.find(({ name }) => name === "MQTT")?.place ?? "";
   const showsDelays = isLimited || !overview.needs.length;
+  const showsTopics = needsFirstMapping(overview);
+  const notes = overview.notes.filter(({ kind }) => !showsTopics || kind !== "unread topics");
   return html`
     <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview, outOfLimits)}>
       ${summarize(overview, troubled.count, outOfLimits)}
     <//>
     ${hasEnded && html`<section id="start"><${StackCommand} text="edgewater up" /></section>`}
+    ${showsTopics && html`<${UnreadTopics} topics=${overview.unread_topics} />`}
     ${!isLimited && isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
     ${showsDelays && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
     <${OpenAlarms} overview=${overview} />
@@ -149,7 +161,7 @@ function StackOverview({ overview, isOffline }) {
     <${Notices} id="warnings" title="Warnings" level="warn" notices=${overview.warnings} />
     <${CurrentValues} ...${fleet} />
     ${hasData && html`<${Dashboards} />`}
-    <${Notices} id="notes" title="Notes" level="idle" notices=${overview.notes} />
+    <${Notices} id="notes" title="Notes" level="idle" notices=${notes} />
     ${!isLimited && isRunning(overview) && !isUnused(overview) && html`<${Throughput} overview=${overview} />`}
     ${!isLimited && html`<${Services} overview=${overview} />`}
   `;
