@@ -61,6 +61,11 @@ def choose_substitutes(config: AlarmConfig, name: str) -> set[str]:
 
 
 def check_audiences(config: AlarmConfig) -> list[Notice]:
+    """Warn of receivers that get too much or too little, including a Home Assistant that gets its own states back."""
+    return [*config.statestream.notices, *_check_excluded(config)][:WARNINGS_MAX]
+
+
+def _check_excluded(config: AlarmConfig) -> list[Notice]:
     """Warn if `built_in = false` leaves nobody to learn of problems, or if such a receiver hears of all devices."""
     excluded = list_excluded(config)
     if not excluded:
@@ -86,7 +91,7 @@ def check_audiences(config: AlarmConfig) -> list[Notice]:
                 'give it a site or a label, or device = "*" if you mean that'
             )
             notices.append(_make_notice(rule.name, text))
-    return notices[:WARNINGS_MAX]
+    return notices
 
 
 def _make_notice(rule: str, text: str) -> Notice:

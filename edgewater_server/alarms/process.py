@@ -173,7 +173,7 @@ class _AlarmProcess:
         try:
             return self._run_term(service)
         finally:
-            service.cancel_queries()  # A service that is fenced or fails is not closed.
+            service.stop_threads()  # A service that is fenced or fails is not closed.
 
     def _run_term(self, service: AlarmService) -> str:
         self._fields = {}

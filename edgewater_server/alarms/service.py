@@ -27,7 +27,7 @@ from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.pacing import compute_period_s
 from edgewater_server.alarms.definition.config import HOME_ASSISTANT, AlarmConfig
-from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.definition.config_types import AlarmRule, Receiver, RuleKind
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE, DestinationBook
@@ -45,6 +45,7 @@ from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
 from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
 from edgewater_server.alarms.thresholds.worker_thresholds import list_thresholds
+from edgewater_server.exports.birth_listener import BirthListener
 from edgewater_server.exports.home_assistant import HomeAssistantPublisher
 from edgewater_server.exports.result_export import ROWS_MAX, SENT_ROWS, SENT_SCHEMA, ResultExporter
 from lake.commits import Commits
@@ -112,6 +113,7 @@ class AlarmService:
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
         self._query_runner = QueryRunner(lake, self._timeline, self._clock, query_wait_s)
+        self._births: BirthListener | None = None
 
         self._is_loaded = False
         self._changed_at = self._first_run_at = self._timeline.now
@@ -172,10 +174,20 @@ class AlarmService:
         self._silent_readings.set_rules(rules.alarms.values(), silences)
         self._queries.set_rules(rules.alarms.values(), self._device_details, self._tracker.list_holding(RuleKind.QUERY))
 
+        self._listen_for_births(rules.receivers.get(HOME_ASSISTANT))
         self._home_assistant = None
         if rules.home_assistant is not None:
             prefix = rules.receivers[HOME_ASSISTANT].places[0]
-            self._home_assistant = HomeAssistantPublisher(rules.home_assistant, prefix, now, self._clock)
+            self._home_assistant = HomeAssistantPublisher(
+                rules.home_assistant, prefix, now, self._clock, rules.statestream
+            )
+
+    def _listen_for_births(self, receiver: Receiver | None) -> None:
+        if self._births is not None and self._births.receiver != receiver:
+            self._births.stop()
+            self._births = None
+        if self._births is None and receiver is not None:
+            self._births = BirthListener(receiver)
 
     def _share_thresholds(self, registry: Mapping[str, RegistryEntry]) -> None:
         """Tell the stack's workers which values to write without delay."""
@@ -218,6 +230,8 @@ class AlarmService:
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, self._outbox, now)
         if self._home_assistant is not None and document is not None:
+            if self._births is not None and self._births.take_birth():
+                self._home_assistant.announce_again()
             silences = (entry for entry in self._tracker.open.values() if entry.kind == RuleKind.NO_DATA)
             silent = {entry.device for entry in silences if entry.device and not entry.reading}
             self._home_assistant.enqueue_updates(
@@ -447,13 +461,14 @@ class AlarmService:
             for alarm in alarms
         ]
 
-    def cancel_queries(self, timeout_s: float = 3.0) -> None:
-        """Stop the queries of rules that are still running. This needs no lake, so a fenced service can do it."""
+    def stop_threads(self, timeout_s: float = 3.0) -> None:
+        """Stop running queries and the birth listener. This needs no lake, so a fenced service can do it."""
+        self._listen_for_births(None)
         self._query_runner.cancel_all(timeout_s)
 
     def close(self, timeout_s: float = 3.0) -> None:
         """Cancel queries, wait for deliveries, then store all state. Raise RetryError if the lake is unavailable."""
-        self.cancel_queries(timeout_s)
+        self.stop_threads(timeout_s)
         self._store_state(timeout_s)
 
     def _store_state(self, timeout_s: float) -> None:

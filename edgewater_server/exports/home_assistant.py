@@ -12,7 +12,7 @@ Limits: one message per reading every PUBLISH_INTERVAL_S.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -71,9 +71,15 @@ class _Candidate(NamedTuple):
 
 
 class HomeAssistantPublisher:
-    """Publishes the readings of the selected devices, starting with values received in the last 24 hours."""
+    """Publishes the readings of the selected devices, starting with values received in the last 24 hours.
 
-    def __init__(self, selector: Selector, prefix: str, now: datetime, clock: Clock) -> None:
+    `excluded` are the devices whose readings have come from Home Assistant.
+    """
+
+    def __init__(
+        self, selector: Selector, prefix: str, now: datetime, clock: Clock, excluded: Container[str] = ()
+    ) -> None:
+        self._excluded = excluded
         self._clock = clock
         self._selector = selector
         self._prefix = prefix
@@ -83,7 +89,14 @@ class HomeAssistantPublisher:
         """By topic, and by whether the row is ahead."""
         self._received_s: dict[str, float] = {}
         self._availability: dict[str, str] = {}
+        self._sensors: dict[str, tuple[str, str]] = {}
+        """The device and the reading of each topic."""
+        self._is_announcement_due = False
         self._due_s = 0.0
+
+    def announce_again(self) -> None:
+        """Make the next update repeat all sensors, because the broker may have lost its retained messages."""
+        self._is_announcement_due = True
 
     def enqueue_updates(
         self,
@@ -104,10 +117,23 @@ class HomeAssistantPublisher:
             return
         self._due_s = self._clock.monotonic_s() + PUBLISH_INTERVAL_S
 
-        updates = [*self._list_values(snapshot, device_details)]
-        updates += self._list_availability(presence, silent_devices, device_details, now)
-        for topic, document in updates:
+        updates: dict[str, Any] = {}
+        if self._is_announcement_due:
+            self._is_announcement_due = False
+            self._availability.clear()
+            updates.update(self._list_known_sensors(device_details))
+
+        updates.update(self._list_values(snapshot, device_details))
+        updates.update(self._list_availability(presence, silent_devices, device_details, now))
+        for topic, document in updates.items():
             messages.add(Notification(topic, destination, now, {}, document, lambda *_: None, topic))
+
+    def _list_known_sensors(self, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
+        """Yield the topic and payload of the configuration and the value of each sensor that has been published."""
+        for topic, (device, reading) in self._sensors.items():
+            yield f"{topic}/config", self._build_config(device, reading, device_details(device))
+            if (latest := self._get_latest(topic)) is not None:
+                yield f"{topic}/state", latest.value
 
     def _list_values(self, snapshot: InternalSnapshot, device_details: DeviceDetails) -> Iterator[tuple[str, Any]]:
         """Yield the topic and payload of each new value, preceded by the configuration if its sensor is new."""
@@ -122,11 +148,16 @@ class HomeAssistantPublisher:
                 details = device_details(device)
                 if not self._selector(device, details):
                     continue
+                if device in self._excluded:
+                    # It is reported as offline, so that sensors from an earlier run do not show frozen values.
+                    self._received_s[device] = row["received_s"]
+                    continue
 
                 topic = self._get_topic(device, reading)
                 latest = self._get_latest(topic)
                 published.setdefault(topic, latest)
                 if latest is None:
+                    self._sensors[topic] = (device, reading)
                     yield f"{topic}/config", self._build_config(device, reading, details)
 
                 candidate = _Candidate(**row["candidate"])
@@ -156,7 +187,7 @@ class HomeAssistantPublisher:
 
         for device, is_offline in (is_silent | dict.fromkeys(silent_devices, True)).items():
             details = device_details(device)
-            state = "offline" if is_offline or is_retired(details) else "online"
+            state = "offline" if is_offline or is_retired(details) or device in self._excluded else "online"
             if self._availability.get(device) != state and self._selector.matches(device, details):
                 self._availability[device] = state
                 yield f"{self._get_topic(device)}/availability", state

@@ -39,6 +39,7 @@ from .config_types import FIELD, AlarmRule, Change, Receiver, ResultExport, Rule
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
 from .receiver_config import ReceiverParser
 from .schedules import WeeklySchedule
+from .statestream import StatestreamDevices
 
 __all__ = ["HOME_ASSISTANT", "AlarmConfig", "list_conditions"]
 
@@ -153,12 +154,17 @@ class AlarmConfig:
             with skip_on_error():
                 self.results += self._parse_results(table)
 
+        self._parse_home_assistant(top, receivers)
+
+    def _parse_home_assistant(self, top: TomlTable, receivers: ReceiverParser) -> None:
         self.home_assistant: Selector | None = None
+        self.statestream = StatestreamDevices([], Selector(), "")
         if "home_assistant" in top:
             with skip_on_error():
                 table = top.table("home_assistant", tuple(HOME_ASSISTANT_KEYS))
                 self.home_assistant = read_selector(table)
                 prefix = table.text("prefix") or "homeassistant"
+                self.statestream = StatestreamDevices(top.values.get("mappings"), self.home_assistant, prefix)
                 self.receivers[HOME_ASSISTANT] = Receiver(
                     HOME_ASSISTANT, "mqtt", (prefix,), **receivers.parse_broker(table)
                 )

@@ -133,4 +133,5 @@ HOME_ASSISTANT_KEYS = {
     "server": "Required. Home Assistant's broker as `mqtt://host`, or `mqtts://host` for TLS.",
     "prefix": "The prefix of MQTT discovery (`homeassistant`).",
     **SELECTOR_KEYS,
+    "device": "Only these devices: a name or a list, with `*` as a wildcard. The default is all but Statestream's.",
 }

@@ -24,7 +24,7 @@ from .failures import TIMEOUT_S
 from .payloads import build_payload, format_topic
 from .tls import make_tls_context
 
-__all__ = ["send"]
+__all__ = ["connect", "send"]
 
 _UNSUPPORTED_VERSION = 0x84
 _PACKET_TOO_LARGE = 0x95
@@ -35,7 +35,7 @@ _without_version_5: set[str] = set()
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Publish each message with QoS 1."""
-    with _connect(receiver) as connection:
+    with connect(receiver) as connection:
         for message in messages:
             topic = message.topic or format_topic(receiver.places[0], message.fields)
             # States are retained for later subscribers. Events are not, and a test must not replace the true state.
@@ -57,7 +57,7 @@ class _Connection:
         self.client = OneShotMqttClient("edgewater-alarms", context, TIMEOUT_S, version_5=version_5)
         self._address = address
         self._reason: Any = None
-        self.client.on_connect = self.client.on_publish = self._keep_reason
+        self.client.on_connect = self.client.on_publish = self.client.on_subscribe = self._keep_reason
 
     def _keep_reason(self, _client: Any, _userdata: Any, _flags_or_id: Any, reason: Any, _properties: Any) -> None:
         self._reason = reason
@@ -76,6 +76,13 @@ class _Connection:
             raise StopError("the broker did not acknowledge the message")
         return reason
 
+    def subscribe(self, topics: Sequence[str]) -> bool:
+        """Return True if the broker allows at least one of the topics."""
+        self.client.subscribe([(topic, 0) for topic in topics])
+        if (reasons := self._wait()) is None:
+            raise StopError("the broker did not acknowledge the subscription")
+        return not all(reason.is_failure for reason in reasons)
+
     def _wait(self) -> Any:
         until_s = time.monotonic() + TIMEOUT_S
         while self._reason is None and (left_s := until_s - time.monotonic()) > 0:
@@ -92,7 +99,8 @@ class _Connection:
 
 
 @contextlib.contextmanager
-def _connect(receiver: Receiver) -> Iterator[_Connection]:
+def connect(receiver: Receiver) -> Iterator[_Connection]:
+    """Connect to the broker of `receiver`. Raise StopError or OSError if that fails."""
     address = parse_mqtt_url(resolve_secret(receiver.server))
     if (receiver.ca_file or receiver.identity) and not address.tls:
         raise StopError("ca_file and identity need TLS; write mqtts://")

@@ -86,7 +86,7 @@ def site(tmp_path, held):
     with site.lake:
         yield site
         if hasattr(site, "service"):
-            site.service.cancel_queries(DEADLINE_S)
+            site.service.stop_threads(DEADLINE_S)
 
 
 def wait_for_query(held, number):

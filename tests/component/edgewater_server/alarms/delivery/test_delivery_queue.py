@@ -251,6 +251,7 @@ def test_home_assistant_gets_retained_config_and_state_of_selected_devices(tmp_p
     stack = AlarmSetup(tmp_path, f'[home_assistant]\nserver = "{embedded_mqtt.url}"\nsite = "north"\n')
     update_registry(stack.lake, {"a": {"name": "Boiler", "site": "north", "temperature.unit": "°C"}}, datetime.now(UTC))
     send(stack, a=71.5, b=3)
+    stack.process.close()
     with MqttClient(embedded_mqtt.host, embedded_mqtt.port, "home") as home:
         home.subscribe("homeassistant/sensor/+/+")
         until(lambda: len(home.received) >= 3, what="a sensor, its state and its availability")
