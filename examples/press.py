@@ -21,9 +21,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import struct
+import time
 from collections import deque
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 from asyncua import Client, Node, ua
@@ -33,6 +35,8 @@ from edgewater import config, continuous, state_dir
 NODES_PER_REQUEST = 100  # Small controllers refuse large requests.
 QUEUED_CHANGES = 10  # The server keeps this many changes of a variable between two messages.
 TIMEOUT_S = 10
+LAG_US_MAX = 120_000_000  # The times of a server whose clock is further behind are corrected.
+DRIFT_US_MAX = 5_000_000  # A correction stays the same until it is this far off.
 GOOD = "Good"
 
 Reading = tuple[int, str, object]
@@ -43,15 +47,18 @@ async def press() -> AsyncIterator[list[Reading]]:
     """Subscribe to the variables, and yield their changes."""
     async with await create_client() as client:
         names = await browse(client, client.get_node(config["parent"]))
-        recorder = Recorder(names, await read_server_time(client))
+        clock = ServerClock()
+        await clock.compare(client)
+        recorder = Recorder(names, clock)
         try:
-            await subscribe(client, recorder)
+            refusals = await subscribe(client, recorder)
             while True:
                 await asyncio.sleep(0.25)
-                yield recorder.pop_readings()
-                # Only a request tells a quiet machine from a dead connection.
-                recorder.server_time_us = await read_server_time(client)
+                await clock.compare(client)  # This request also tells a quiet machine from a dead connection.
+                recorder.record_changes()
+                yield recorder.pop_readings() + report_refusals(refusals, clock.now_us)
         except (OSError, ua.UaError) as error:
+            recorder.record_changes()
             for name in names.values():
                 recorder.record(name, None, "BadNoCommunication")
             yield recorder.pop_readings()
@@ -100,10 +107,11 @@ async def browse(client: Client, parent: Node) -> dict[Node, str]:
     return {node: path for path, node in variables.items()}
 
 
-async def subscribe(client: Client, recorder: Recorder) -> None:
-    """Subscribe to all variables. One that the server refuses gets the reason as its quality."""
+async def subscribe(client: Client, recorder: Recorder) -> dict[str, str]:
+    """Subscribe to all variables. Return the reason for each that the server refuses, which is also its quality."""
     subscription = await client.create_subscription(config["interval_ms"], recorder)
     nodes = list(recorder.names)
+    refusals = {}
     for start in range(0, len(nodes), NODES_PER_REQUEST):
         chunk = nodes[start : start + NODES_PER_REQUEST]
         results = await subscription.subscribe_data_change(
@@ -112,27 +120,88 @@ async def subscribe(client: Client, recorder: Recorder) -> None:
         for node, result in zip(chunk, results, strict=True):
             if isinstance(result, ua.StatusCode):
                 recorder.record(recorder.names[node], None, result.name)
+                refusals[recorder.names[node]] = result.name
+    return refusals
 
 
-async def read_server_time(client: Client) -> int:
-    """Return the time of the server's clock, which may differ from the device's."""
-    time = await client.get_node(ua.ObjectIds.Server_ServerStatus_CurrentTime).read_value()
-    return to_microseconds(time) or to_microseconds(datetime.now(UTC))
+def report_refusals(refusals: dict[str, str], time_us: int) -> list[Reading]:
+    """Return a reading whose value is an exception. It is not stored, but `edgewater status` shows it."""
+    if not refusals:
+        return []
+    name, reason = next(iter(refusals.items()))
+    return [(time_us, name, RuntimeError(f"the server refuses {len(refusals)} of the variables: {reason}"))]
 
 
-def to_microseconds(time: datetime | None) -> int:
+def shorten_float(value: float) -> float:
+    """Return a short decimal that is the same 32-bit Float, such as 21.1 for 21.100000381469727."""
+    if value.is_integer():
+        return value  # A large count keeps all its digits.
+    for digits in range(6, 10):
+        rounded = float(f"{value:.{digits}g}")
+        if struct.pack("f", rounded) == struct.pack("f", value):
+            return rounded
+    return value
+
+
+def to_microseconds(timestamp: datetime | None) -> int:
     """Return a Unix time, or 0 if there is none. Servers also send the year 1601 or 1970 for that."""
-    if time is None or time.year < 2000:
+    if timestamp is None or timestamp.year < 2000:
         return 0
-    return round(time.timestamp() * 1_000_000)
+    return round(timestamp.timestamp() * 1_000_000)
+
+
+class ServerClock:
+    """Corrects the times of a server whose clock lags, such as a PLC that has restarted in the year 2000.
+
+    A clock that is ahead is trusted, because the device's own may not be set yet.
+    """
+
+    def __init__(self) -> None:
+        self.now_us = 0  # The server's corrected time at the last comparison.
+        self._offset_us = 0
+        self._previous_offset_us = 0
+        self._settled_at_s = 0.0
+
+    @property
+    def has_just_changed(self) -> bool:
+        """Whether values from before the last change of the correction may still arrive."""
+        return time.monotonic() < self._settled_at_s
+
+    async def compare(self, client: Client) -> None:
+        """Read the server's clock, and adjust the correction."""
+        before_us = time.time_ns() // 1000
+        server_time = await client.get_node(ua.ObjectIds.Server_ServerStatus_CurrentTime).read_value()
+        after_us = time.time_ns() // 1000
+        server_us = to_microseconds(server_time) or before_us
+
+        lag_us = before_us - server_us
+        offset_us = lag_us if lag_us > LAG_US_MAX else 0
+        is_accurate = before_us - DRIFT_US_MAX <= server_us + self._offset_us <= after_us + DRIFT_US_MAX
+        if not is_accurate and offset_us != self._offset_us:
+            print(f"the server's clock shows {server_time}, so {offset_us / 1e6:,.0f} s are added to its times")
+            self._previous_offset_us, self._offset_us = self._offset_us, offset_us
+            self._settled_at_s = time.monotonic() + TIMEOUT_S + config["interval_ms"] / 1000
+        self.now_us = server_us + self._offset_us
+
+    def correct(self, time_us: int) -> int:
+        """Return the true time of a value, or 0 if it has none."""
+        if not time_us:
+            return 0
+
+        # A value may have been stamped before the clock was reset, or by a source whose own clock is right.
+        candidates = [time_us, time_us + self._offset_us]
+        if self.has_just_changed:
+            candidates.append(time_us + self._previous_offset_us)
+        return min(candidates, key=lambda candidate_us: abs(candidate_us - self.now_us))
 
 
 class Recorder:
     """Turns the notifications of one connection into readings."""
 
-    def __init__(self, names: dict[Node, str], server_time_us: int) -> None:
+    def __init__(self, names: dict[Node, str], clock: ServerClock) -> None:
         self.names = names
-        self.server_time_us = server_time_us
+        self._clock = clock
+        self._changes: deque[tuple[str, object, str, int]] = deque()
         self._readings: list[Reading] = []
         self._recorded: set[str] = set()
         self._unsupported: set[str] = set()
@@ -145,9 +214,12 @@ class Recorder:
             print("no earlier readings are known, so all current values keep their times")
 
     def datachange_notification(self, node: Node, value: object, data: Any) -> None:
-        """Record a change. asyncua calls this method, at first with the current value."""
+        """Queue a change. asyncua calls this method, at first with the current value."""
         name = self.names[node]
-        if isinstance(value, ua.LocalizedText):
+        sample = data.monitored_item.Value
+        if isinstance(value, float) and sample.Value.VariantType == ua.VariantType.Float:
+            value = shorten_float(value)
+        elif isinstance(value, ua.LocalizedText):
             value = value.Text
         elif isinstance(value, datetime):
             value = value.isoformat()
@@ -155,10 +227,15 @@ class Recorder:
             print(f"{name} is left out, because a {type(value).__name__} is neither a number nor a text")
             self._unsupported.add(name)
 
-        sample = data.monitored_item.Value
         quality = GOOD if sample.StatusCode.is_good() else sample.StatusCode.name
         time_us = to_microseconds(sample.SourceTimestamp) or to_microseconds(sample.ServerTimestamp)
-        self.record(name, value, quality, time_us)
+        self._changes.append((name, value, quality, time_us))
+
+    def record_changes(self) -> None:
+        """Record the queued changes. They wait for a comparison of the clocks, which may have been set meanwhile."""
+        while self._changes:
+            name, value, quality, time_us = self._changes.popleft()
+            self.record(name, value, quality, self._clock.correct(time_us))
 
     def record(self, name: str, value: object, quality: str, time_us: int = 0) -> None:
         """Record a value, or `unavailable` if its quality is not good. Charts and SQL treat that text as a gap."""
@@ -166,10 +243,10 @@ class Recorder:
             return
 
         latest_us, latest_quality = self._latest.get(name, (0, GOOD))
-        is_transition = quality != latest_quality or name not in self._recorded
+        is_transition = quality != latest_quality or name not in self._recorded or self._clock.has_just_changed
         if not time_us or (is_transition and time_us <= latest_us):
             # A value that outlasted a gap still has its old time, with which it would not end the gap.
-            time_us = max(self.server_time_us, latest_us + 1)
+            time_us = max(self._clock.now_us, latest_us + 1)
 
         self._readings.append((time_us, name, value if quality == GOOD else "unavailable"))
         if quality != latest_quality:

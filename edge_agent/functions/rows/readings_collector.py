@@ -176,6 +176,8 @@ class ReadingsCollector:
             return ts, name, float(value), None
         if (integer := as_integer(value)) is not None and abs(integer) < _EXACT_INTEGER_MAX:
             return ts, name, float(integer), None
+        if isinstance(value, Exception):
+            raise RejectError(f"reading {quote_value(name)} of function {self._function}: {quote_value(value)}")
         try:
             number, text = to_reading_value(value)
         except RejectError as error:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from asyncua import ua
 
 from edgewater.testing import FunctionKit
 from tests.support.data.wheels import pack_with_dependencies
@@ -74,6 +75,44 @@ def test_example_keeps_source_times_and_marks_bad_quality_and_outages_as_gaps(se
     for key, message in mistakes.items():
         with open_kit(server, **{key: "ns=2;s=Typo"}) as kit, pytest.raises(Exception, match=message):
             kit.pull()
+
+
+def test_example_corrects_the_times_of_a_server_only_while_its_clock_lags(server):
+    started = datetime.now(UTC)
+    reset = datetime(2000, 1, 1, tzinfo=UTC) - started
+    right = timedelta(0)
+    ahead = timedelta(days=400)
+    server.add_variables({"Pressure": 0.0}, started + reset)
+    server.add_variables({"Mode": "auto"}, started)
+    server.shift_clock(reset)
+    server.start()
+
+    with open_kit(server) as kit:
+        assert pull_history(kit, "Mode", 1) == [(round(started.timestamp() * 1e6), "auto")]
+        for number, offset in enumerate([reset, right, timedelta(hours=-1), reset, ahead], 1):
+            server.shift_clock(offset)
+            now = datetime.now(UTC)
+            server.write({"Pressure": float(number)}, now + offset)
+
+            time_us, value = pull_history(kit, "Pressure", number + 1)[-1]
+            assert value == number
+            assert time_us / 1e6 == pytest.approx((now + max(offset, right)).timestamp(), abs=60)
+
+
+def test_example_reports_refused_variables_and_stores_floats_as_their_decimals(server):
+    floats = {"Oil": 21.1, "Fine": 1.0000001, "Count": 2.0**31, "Tiny": -1e-20}
+    double = {"Double": 21.100000381469727}
+    server.add_variables({name: ua.Variant(value, ua.VariantType.Float) for name, value in floats.items()}, START)
+    server.add_variables(double | {"Locked": 1.0}, START)
+    server.refuse("Locked")
+    server.start()
+
+    refusal = "'Locked'.*the server refuses 1 of the variables: BadAttributeIdInvalid'\\); it is left out"
+    with open_kit(server) as kit:
+        with pytest.warns(UserWarning, match=refusal):
+            assert pull_history(kit, "Locked", 1)[0][1] == "unavailable"
+        for name, value in (floats | double).items():
+            assert pull_history(kit, name, 1) == [(START_US, value)]
 
 
 @pytest.mark.extended

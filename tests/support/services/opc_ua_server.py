@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Self
 
@@ -44,6 +44,8 @@ class OpcUaServer:
         self._loop.start()
         self._server = Server(tloop=self._loop)
         self._server.set_endpoint(self.url)
+        self._server.disable_clock()
+        self.shift_clock(timedelta(0))
         self._server.set_security_policy([ua.SecurityPolicyType.NoSecurity])
         self._server.aio_obj.iserver.set_user_manager(_UserManager())
 
@@ -64,6 +66,17 @@ class OpcUaServer:
         self._loop.post(self._server.aio_obj.load_certificate(certificate))
         self._loop.post(self._server.aio_obj.load_private_key(key))
         self._server.set_security_policy([ua.SecurityPolicyType.Basic256Sha256_SignAndEncrypt])
+
+    def shift_clock(self, offset: timedelta) -> None:
+        self._server.aio_obj.iserver.aspace.set_attribute_value_callback(
+            ua.NodeId(ua.ObjectIds.Server_ServerStatus_CurrentTime),
+            ua.AttributeIds.Value,
+            lambda *_: ua.DataValue(ua.Variant(datetime.now(UTC) + offset)),
+        )
+
+    def refuse(self, path: str) -> None:
+        """Refuse subscriptions to a variable, which can still be browsed."""
+        del self._server.aio_obj.iserver.aspace[ua.NodeId(path, self._namespace)].attributes[ua.AttributeIds.Value]
 
     def start(self) -> None:
         self._server.start()
@@ -86,5 +99,6 @@ class OpcUaServer:
     def write(self, values: Mapping[str, object], time: datetime, quality: str = "Good") -> None:
         status = ua.StatusCode(getattr(ua.StatusCodes, quality))
         for path, value in values.items():
-            sample = ua.DataValue(ua.Variant(value), status, SourceTimestamp=time)
+            variant = value if isinstance(value, ua.Variant) else ua.Variant(value)
+            sample = ua.DataValue(variant, status, SourceTimestamp=time)
             self._server.write_attribute_value(ua.NodeId(path, self._namespace), sample)
