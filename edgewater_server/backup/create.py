@@ -3,7 +3,7 @@
 A backup is a folder like the stack's own, plus a manifest. The parts are copied in the order in which rows flow, so
 that a row which has left one part is in the next: the devices' spools, then the message log, then the tables. The
 tables are those of the moment before the log was copied, so the worker finds its position in the log, and rows that
-are in neither come from the spools.
+are in neither come from the spools. `journals.py` deals with the messages of sensors, which have no spool.
 
 Guarantees: a backup gets its name only when it is complete, checked and synced. The tables' data files are hard links
 to those of the previous backup where these still match their checksums.
@@ -39,6 +39,7 @@ from .folder import (
     read_backups,
     working_folder,
 )
+from .journals import copy_journals, is_journal
 from .manifest import FORMAT, MANIFEST, VERSION, Manifest, format_problems, list_contents, read_manifest, write_manifest
 
 __all__ = ["NewBackup", "back_up", "delete_older_backups"]
@@ -101,6 +102,7 @@ def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Calla
     with open_replacement(partial / IGNORE_FILE, Sync.FILE) as file:
         file.write(IGNORE_EVERYTHING)
     _copy_own_files(stack.directory, partial)
+    copy_journals(stack.directory, partial, warn)
     transaction, copied = _copy_tables_and_log(stack, partial, earlier, warn)
     folders, files = list_contents(partial, {f"lake/{path}": checksum for path, checksum in copied.checksums.items()})
     for path in folders:
@@ -146,13 +148,15 @@ def _find_previous(folder: Path, stack: StackIdentity) -> tuple[int, EarlierCopy
 
 
 def _copy_own_files(directory: Path, target: Path) -> None:
-    """Copy everything but the tables, the log, backups, and files that only the running stack needs."""
+    """Copy everything but the tables, the log, the journals, backups, and files that only the running stack needs."""
     tops = [
         *directory.glob("run/*.kept"),
         *directory.glob("run/all-devices/*.kept"),
         *(path for path in sorted(directory.iterdir()) if path.name not in _EXCLUDED_NAMES),
     ]
     for source in (file for top in tops for file in _list_files(top, (directory,))):
+        if is_journal(source, directory):
+            continue
         copy = target / source.relative_to(directory)
         copy.parent.mkdir(parents=True, exist_ok=True)
         try:

@@ -28,8 +28,19 @@ from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .wire.incoming import Message
 
-__all__ = ["Journal", "JournalState", "decode_message", "get_number"]
+__all__ = [
+    "JOURNAL_SUFFIX",
+    "Journal",
+    "JournalContent",
+    "JournalState",
+    "decode_message",
+    "encode_state",
+    "get_number",
+    "list_journals",
+    "read_journal",
+]
 
+JOURNAL_SUFFIX = ".journal"
 VERSION = 1
 _GARBAGE_BYTES_MIN = 1024 * 1024
 _CHECKSUM_BYTES = 4
@@ -44,12 +55,28 @@ _STATE = b"S"
 
 
 class JournalState(msgspec.Struct, frozen=True):
-    """The mapping's topic filter, and the latest loss of messages with its Unix time."""
+    """The mapping's topic filters, and the latest loss of messages with its Unix time."""
 
     topic: str = ""
     dropped: int = 0
     damaged_bytes: int = 0
     lost_at_s: float = 0.0
+    more_topics: tuple[str, ...] = ()
+    """The filters after the first. Earlier releases need a text in `topic`."""
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        return (self.topic, *self.more_topics) if self.topic else ()
+
+
+class JournalContent(msgspec.Struct):
+    """A journal's file. `records` are the unacknowledged messages in `data`, oldest first."""
+
+    data: bytes
+    records: deque[bytes] = msgspec.field(default_factory=deque)
+    state: JournalState = JournalState()
+    last_number: int = 0
+    unreadable_bytes: int = 0
 
 
 def _encode_record(kind: bytes, number: int, body: bytes = b"") -> bytes:
@@ -80,17 +107,52 @@ def decode_message(record: bytes) -> Message:
     return Message(record[topic_start:topic_end].decode(), record[topic_end:], 1, retain, arrived_us=arrived_us)
 
 
+def encode_state(state: JournalState) -> bytes:
+    return _encode_record(_STATE, VERSION, msgspec.json.encode(state))
+
+
+def list_journals(folder: Path) -> list[Path]:
+    return sorted(folder.glob(f"*{JOURNAL_SUFFIX}"))
+
+
+def read_journal(path: Path) -> JournalContent:
+    """Read a journal without changing it. Raise StopError if it cannot be read, or is from a later release."""
+    try:
+        data = path.read_bytes()
+    except (FileNotFoundError, NotADirectoryError):
+        data = b""
+    except OSError as error:
+        raise StopError(f"cannot read {path}: {error.strerror}; check its owner and the disk") from None
+
+    content = JournalContent(data, unreadable_bytes=len(data))
+    for kind, record in _split_records(data):
+        content.unreadable_bytes -= len(record)
+        number = get_number(record)
+        if kind == _MESSAGE:
+            content.records.append(record)
+            content.last_number = number
+        elif kind == _TRIM:
+            while content.records and get_number(content.records[0]) <= number:
+                content.records.popleft()
+        elif kind == _STATE and number == VERSION:
+            content.state = msgspec.json.decode(record[_BODY_START:], type=prepare_type(JournalState))
+        else:
+            raise StopError(f"{path} was written by a later release; upgrade Edgewater")
+    return content
+
+
 class Journal:
     """`records` are the encoded messages, oldest first, and `size` is the sum of their lengths."""
 
     def __init__(self, path: Path) -> None:
-        """Load the file if it exists. Raise StopError if it cannot be read, or is from a later release."""
+        """Load the file if it exists, and rewrite it. Only the broker may do that; others use `read_journal`."""
+        content = read_journal(path)
         self.path = path
-        self.records: deque[bytes] = deque()
-        self.size = 0
-        self.state = JournalState()
-        self.last_number = 0
-        self.unreadable_bytes = 0
+        self.records = content.records
+        self.size = sum(map(len, self.records))
+        self.state = content.state
+        self.last_number = content.last_number
+        self.unreadable_bytes = content.unreadable_bytes
         self.error = ""
         self._descriptor: int | None = None
         self._file_bytes = 0
@@ -99,33 +161,8 @@ class Journal:
         self._written_state: JournalState | None = None
         self._is_name_synced = False
 
-        self._load()
         self._synced_number = self.last_number
         self._rewrite()
-
-    def _load(self) -> None:
-        try:
-            data = self.path.read_bytes()
-        except (FileNotFoundError, NotADirectoryError):
-            return
-        except OSError as error:
-            raise StopError(f"cannot read {self.path}: {error.strerror}; check its owner and the disk") from None
-
-        self.unreadable_bytes = len(data)
-        for kind, record in _split_records(data):
-            self.unreadable_bytes -= len(record)
-            number = get_number(record)
-            if kind == _MESSAGE:
-                self.records.append(record)
-                self.last_number = number
-            elif kind == _TRIM:
-                while self.records and get_number(self.records[0]) <= number:
-                    self.records.popleft()
-            elif kind == _STATE and number == VERSION:
-                self.state = msgspec.json.decode(record[_BODY_START:], type=prepare_type(JournalState))
-            else:
-                raise StopError(f"{self.path} was written by a later release; upgrade Edgewater")
-        self.size = sum(map(len, self.records))
 
     def append(self, message: Message, *, retain: bool) -> None:
         topic = message.topic.encode()
@@ -146,7 +183,7 @@ class Journal:
             self._unwritten.append(_encode_record(_TRIM, get_number(self._last_trimmed)))
             self._last_trimmed = None
         if self.state is not self._written_state:
-            self._unwritten.insert(0, self._encode_state())
+            self._unwritten.insert(0, encode_state(self.state))
             self._written_state = self.state
         if not self._unwritten:
             return
@@ -163,9 +200,6 @@ class Journal:
             self._fail(error)
         crash_point("mqtt.journal.write.after")
 
-    def _encode_state(self) -> bytes:
-        return _encode_record(_STATE, VERSION, msgspec.json.encode(self.state))
-
     def _fail(self, error: OSError) -> None:
         """Append nothing more, because the file may end in the middle of a record."""
         self.error = error.strerror or str(error)
@@ -174,7 +208,7 @@ class Journal:
     def compact(self) -> None:
         """Remove acknowledged messages from the file if that is worthwhile, and recover from an error."""
         self.write()
-        if not self.records and self._file_bytes > len(self._encode_state()):
+        if not self.records and self._file_bytes > len(encode_state(self.state)):
             self._truncate()
         if self.error or self._file_bytes > 2 * self.size + _GARBAGE_BYTES_MIN:
             self._rewrite()
@@ -198,7 +232,7 @@ class Journal:
             if not self.path.parent.is_dir():
                 make_folder(self.path.parent)
             with open_replacement(self.path, sync, mode=0o600, temporary=self.path.with_suffix(".tmp")) as file:
-                file.write(self._encode_state())
+                file.write(encode_state(self.state))
                 file.writelines(self.records)
             self._descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND)
         except OSError as error:

@@ -1,0 +1,85 @@
+"""Back up the MQTT broker's journals so that each message is in the copy of its journal or of the log, but not in both.
+
+A mapping gives a replayed message new sequence numbers, so nothing could recognize such a duplicate after a restore.
+The backup therefore waits until the journaled messages are in the log, which it copies next, and leaves them out.
+
+Limits: a journal from which nothing is taken for STUCK_AFTER_S is copied with its messages, and so is that of a stopped
+stack.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from edgewater.system.files.atomic_files import Sync, open_replacement
+from edgewater.text.plurals import count_of
+from edgewater_server.mqtt_broker.journal import (
+    JOURNAL_SUFFIX,
+    JournalContent,
+    encode_state,
+    list_journals,
+    read_journal,
+)
+from edgewater_server.stack.data_directory import find_lock_holder
+from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
+
+__all__ = ["copy_journals", "is_journal"]
+
+STUCK_AFTER_S = 15.0
+_POLL_INTERVAL_S = 0.25
+
+
+def is_journal(path: Path, directory: Path) -> bool:
+    return path.parent == directory / JOURNAL_FOLDER and path.suffix == JOURNAL_SUFFIX
+
+
+def copy_journals(directory: Path, target: Path, warn: Callable[[str], None]) -> None:
+    """Copy the journals of the stack in `directory` into the backup `target`. Call this before the log is copied."""
+    journals, behind = _wait_for_mappings(directory)
+    is_running = find_lock_holder(directory) is not None
+
+    for path, journal in journals.items():
+        if is_running and path in behind:
+            warn(
+                f"mapping {path.stem} has stored nothing for {STUCK_AFTER_S:g} s, so the backup has its journal with "
+                f"{count_of(len(journal.records), 'message')}, which a restore may store twice; see `edgewater status`"
+            )
+
+        copy = target / JOURNAL_FOLDER / path.name
+        copy.parent.mkdir(exist_ok=True)
+        with open_replacement(copy, Sync.FILE, mode=0o600) as file:
+            file.write(journal.data if path in behind or not is_running else encode_state(journal.state))
+
+
+def _wait_for_mappings(directory: Path) -> tuple[dict[Path, JournalContent], list[Path]]:
+    """Wait until the messages that are journaled now are in the log. Return all journals, and those that are behind."""
+    journals = _read_journals(directory)
+    # Whole records are compared, because numbers start again with the broker, and a mapping can be renamed.
+    awaited = {journal.records[-1] for journal in journals.values() if journal.records}
+    previous_oldest: list[bytes] = []
+    progress_at_s = time.monotonic()
+
+    while True:
+        behind = [path for path, journal in journals.items() if not awaited.isdisjoint(journal.records)]
+        if not behind or find_lock_holder(directory) is None:
+            return journals, behind
+
+        oldest = [journals[path].records[0] for path in behind]
+        if oldest != previous_oldest:
+            previous_oldest = oldest
+            progress_at_s = time.monotonic()
+        elif time.monotonic() - progress_at_s >= STUCK_AFTER_S:
+            return journals, behind
+
+        time.sleep(_POLL_INTERVAL_S)
+        journals = _read_journals(directory)
+
+
+def _read_journals(directory: Path) -> dict[Path, JournalContent]:
+    folder = directory / JOURNAL_FOLDER
+    while True:
+        journals = {path: read_journal(path) for path in list_journals(folder)}
+        if list(journals) == list_journals(folder):  # Otherwise a mapping was renamed meanwhile.
+            return journals
