@@ -158,7 +158,8 @@ class Broker:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             tls.load_verify_locations(identity / "authorities.pem")
             tls.load_cert_chain(identity / "certificate.pem", identity / "key.pem")
-        return closing(Client(self.server.port, name, tls))
+        client_id = "edgewater-bridge" if name == BRIDGE else name  # Without TLS, the id gets it backpressure.
+        return closing(Client(self.server.port, client_id, tls))
 
     def read_memory_kb(self) -> float:
         """Return the resident anonymous memory, which unlike PSS does not depend on other processes."""

@@ -215,6 +215,7 @@ def _list_remains(snapshot: InternalSnapshot, device: str, directory: Path) -> l
     ]
     if (directory / JOURNAL_FOLDER).is_dir():
         remains.append(f"its name in {directory / JOURNAL_FOLDER}, and its messages there until mappings skip them")
+        remains.append("its retained MQTT messages, until you publish an empty retained message to each topic")
     if (directory / "uploads").is_dir():
         remains.append(f"the files of unfinished imports in {directory / 'uploads'}")
     if (directory / "damaged").is_dir():

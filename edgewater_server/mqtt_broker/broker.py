@@ -6,11 +6,11 @@ mappings of `edgewater up` want. docs/adr/0003-mqtt-brokers.md explains why the 
 With the `identity` setting, clients connect over TLS with a certificate or a password, and `acl.py` decides what each
 may publish and read. Client ids are scoped by user name, so no client can take over another user's connection.
 
-Guarantees: an acknowledged message is in the queue of each connected subscriber, and in the journal of each mapping
+Guarantees: an acknowledged message is in the queue of each connected service, and in the journal of each mapping
 that wants it. All other sessions end with their connection, so agents trim their spools only on the bridge's
 acknowledgement.
 
-Limits: see `settings.py`. At a limit, publishers wait or the client is disconnected.
+Limits: see `settings.py`. At a limit, publishers wait, a slow subscriber loses messages, or a client is disconnected.
 """
 
 from __future__ import annotations
@@ -31,15 +31,19 @@ from edgewater.tls.certificate_names import is_user
 from .acl import AccessControlList
 from .connection import ClientConnection, Credentials
 from .denied_publishes import DenialTracker
+from .enrollment_list import EnrollmentList
 from .mapping_sessions import MappingSessions, SessionSource
 from .packet_stream import READ_BYTES
 from .password_auth import PasswordAuthenticator
 from .refused_clients import RefusalKind, RefusedClients
+from .retained_file import save_retained, take_retained
 from .router import Router
+from .service_queues import choose_queue_type
 from .settings import MqttSettings
 from .stored_session import StoredSession
 from .subscriber_queues import SubscriberQueue
 from .tls_listener import TlsListener
+from .unread_topics import UnreadTopics
 from .wire.fields import Reason
 
 __all__ = ["EmbeddedBroker"]
@@ -50,15 +54,24 @@ _BACKLOG = 1024
 
 
 class EmbeddedBroker:
-    """`access` applies to authenticated clients. Without `session_source`, no session is stored."""
+    """`access` applies to authenticated clients. Stored sessions need `session_source`.
+
+    With `run_dir`, retained messages survive an orderly restart.
+    """
 
     def __init__(
-        self, settings: MqttSettings, access: AccessControlList, session_source: SessionSource | None = None
+        self,
+        settings: MqttSettings,
+        access: AccessControlList,
+        session_source: SessionSource | None = None,
+        run_dir: Path | None = None,
     ) -> None:
         self.settings = settings
         self.refusals = DenialTracker()
         self.refused_clients = RefusedClients()
         self.router = Router(access, self.refusals, settings.retained_bytes_max)
+        self.unread_topics = UnreadTopics(self.router.subscriptions, settings)
+        self._run_dir = run_dir
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         self.connections: set[ClientConnection] = set()
         self._by_client_id: dict[tuple[str | None, str], ClientConnection] = {}
@@ -80,6 +93,7 @@ class EmbeddedBroker:
                 self._report_refusal,
                 require_certificate=self._logins is None,
             )
+        self._enrollment = None if session_source is None else EnrollmentList(session_source.access.folder, settings)
         self.reload_passwords()
 
     # Starting and stopping
@@ -90,7 +104,7 @@ class EmbeddedBroker:
         return int(self._servers[0].sockets[0].getsockname()[1])
 
     async def start(self) -> None:
-        """Load the stored sessions, and start listening. Raise StopError if a port cannot be bound."""
+        """Load the sessions and retained messages, and start listening. Raise StopError if a port cannot be bound."""
         settings = self.settings
         open_port = partial(ClientConnection, self, Credentials(is_open_port=True))
         await self._bind(settings.host, settings.port, open_port if self._tls is None else self._tls.create_protocol)
@@ -102,10 +116,16 @@ class EmbeddedBroker:
         if self.mappings is not None:
             local_host = "127.0.0.1" if settings.local_port else settings.host
             self.mappings.open(str(MqttAddress(local_host, settings.local_port or self.port)))
+        # The sessions have their filters by now. Otherwise each restart would store every retained value again.
+        if self._run_dir is not None:
+            for message in take_retained(self._run_dir, self.refusals.raise_alert):
+                self.router.retain(message)
+
         for server in self._servers:
             try:
                 await server.start_serving()
             except OSError as error:
+                self._save_retained()
                 host, port, *_ = server.sockets[0].getsockname()
                 raise listen_error(host, port, error) from error
         self._check_connections()
@@ -119,10 +139,11 @@ class EmbeddedBroker:
         self._servers.append(server)
 
     async def shutdown(self) -> None:
-        """Close all connections, and sync the journals."""
+        """Save the retained messages, close all connections, and sync the journals."""
         self._check_timer.cancel()
         for server in self._servers:
             server.close()
+        self._save_retained()
         for connection in list(self.connections):
             connection.will = None  # A will would tell the lake that the client has failed.
             connection.close(Reason.SHUTTING_DOWN if connection.session else None)
@@ -130,6 +151,20 @@ class EmbeddedBroker:
         if self.mappings is not None:
             await self.mappings.close()
         await asyncio.sleep(0)  # The sockets are closed in the loop's next iteration.
+
+    def _save_retained(self) -> None:
+        if self._run_dir is None:
+            return
+
+        # No will is published for a client that dies during the restart, so its "online" would stay forever.
+        will_topics = {
+            connection.will.topic
+            for connection in self.connections
+            if connection.will is not None
+            and self.router.is_permitted(connection.user, "publish to", connection.will.topic)
+        }
+        messages = self.router.retained.find("#", time.monotonic())
+        save_retained(self._run_dir, [message for message in messages if message.topic not in will_topics])
 
     def counters(self) -> dict[str, int]:
         """Return the metrics for the status file: totals since startup, and the current connections and backlog."""
@@ -219,9 +254,12 @@ class EmbeddedBroker:
 
         if connection.user is not None:
             self.refused_clients.record_connection(connection.address, connection.user)
-        queue = SubscriberQueue(
-            connection, connection.client, connection.user, self.settings, time.monotonic, self.refusals.record_drop
-        )
+
+        login = f" (signed in as {connection.user})" if connection.user else ""
+        name = f"{quote_value(connection.client_id)} at {connection.address}{login}"
+        report_drop = partial(self.refusals.record_undelivered, name)
+        queue_type = choose_queue_type(connection.credentials, connection.client_id)
+        queue = queue_type(connection, connection.client, connection.user, self.settings, time.monotonic, report_drop)
         connection.accept(queue)
 
     # Disconnecting clients
@@ -256,13 +294,13 @@ class EmbeddedBroker:
             session.close()
 
     def _check_connections(self) -> None:
-        """Disconnect the clients that are silent, and those that hold up others."""
+        """Disconnect the clients that are silent, and those that have stopped reading."""
         self._check_timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check_connections)
         now_s = time.monotonic()
         for connection in list(self.connections):
             connection.enforce_timeouts(now_s)
             session = connection.session
-            if isinstance(session, SubscriberQueue) and session.blocks_publishers and session.is_stalled:
+            if isinstance(session, SubscriberQueue) and session.is_full and session.is_stalled:
                 self._cut_off += 1
                 reason = f"read nothing for {self.settings.stall_timeout_s:g} s while its queue was full"
                 self.refusals.record_drop(f"messages for {quote_value(connection.client_id)}: it {reason}")
@@ -284,8 +322,12 @@ class EmbeddedBroker:
 
     def reload_passwords(self) -> None:
         """Load a changed password file, and disconnect the clients whose password has changed."""
-        if self._logins is None or not (changed := self._logins.reload()):
+        changed = set() if self._logins is None else self._logins.reload()
+        if self._enrollment is not None:
+            self._enrollment.update(() if self._logins is None else self._logins.sensors)
+        if self._logins is None or not changed:
             return
+
         self.router.set_access(self._base_access.with_rules(self._logins.rules()), self._logins.sensors)
         for connection in list(self.connections):
             if connection.credentials.certificate_name is None and connection.user in changed:

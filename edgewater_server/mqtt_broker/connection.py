@@ -1,6 +1,6 @@
 """Speak MQTT 3.1.1 or 5 with one client of the embedded broker.
 
-Guarantees: PUBACK and PUBREC leave only after every subscriber's queue or journal has the message. A QoS 2 message is
+Guarantees: PUBACK and PUBREC leave only after every service's queue or journal has the message. A QoS 2 message is
 delivered once, however often it is repeated before its PUBREL. An invalid packet closes only its own connection.
 
 Limits: a client must send a CONNECT of at most _CONNECT_BYTES_MAX within _CONNECT_TIMEOUT_S.
@@ -15,12 +15,14 @@ from typing import Protocol
 from edgewater.system.network.listen_addresses import enable_tcp_keepalive
 from edgewater_server.tls_transport import TLS_HANDSHAKE
 
+from .bridge_repetitions import is_mosquitto_bridge, is_repetition
 from .packet_stream import PacketStream
 from .refused_clients import RefusalKind
 from .router import Router
 from .settings import MqttSettings
 from .stored_session import StoredSession
 from .subscriber_queues import Subscriber
+from .unread_topics import UnreadTopics
 from .wire import incoming, outgoing
 from .wire.fields import PacketError, Reason
 from .wire.incoming import Connect, Disconnect, Message, Ping, Puback, Pubrel, Subscribe, Unsubscribe
@@ -53,6 +55,7 @@ class Broker(Protocol):
 
     settings: MqttSettings
     router: Router
+    unread_topics: UnreadTopics
     read_buffer: memoryview
 
     @property
@@ -211,8 +214,14 @@ class ClientConnection(PacketStream):
             full_subscriber.call_when_free(self.resume)
             return False
 
+        if message.retain and is_mosquitto_bridge(self.client):
+            retained = self._router.retained.get(message.topic)
+            message.is_repetition = is_repetition(message, retained, self._opened_at_s, self.now())
+
         is_repeated = message.qos == 2 and message.packet_id in self._unreleased_ids
         is_accepted = is_repeated or self._router.publish(message, session)
+        if is_accepted and session.is_third_party:
+            self._broker.unread_topics.record(message, self)
         if message.qos == 2 and is_accepted:
             self._unreleased_ids.add(message.packet_id)
 

@@ -1,7 +1,7 @@
 """Track what the embedded broker denies or drops, for its status file and service alerts.
 
-ACL denials are counted per user and raised as rate-limited alerts. For other drops, such as a stalled subscriber, only
-a count and the last reason are kept.
+ACL denials are counted per user and raised as rate-limited alerts. So are the messages that a subscriber loses. For
+other drops, only a count and the last reason are kept.
 """
 
 from __future__ import annotations
@@ -40,6 +40,13 @@ class DenialTracker:
         """Record a dropped message or connection. `text` gives the reason and the remedy."""
         self._dropped += 1
         self._last_drop = {"text": text, "at": self._clock.time_us() / 1e6}
+
+    def record_undelivered(self, client: str, topic: str, reason: str) -> None:
+        """Record that a subscriber has lost a message. Each gets its own alert, since only the last drop is kept."""
+        text = f"{quote_value(topic)} for {client}: {reason}"
+        self.record_drop(text)
+        if self._senders.allow_alert(client, self._clock.monotonic_s()):
+            self.raise_alert(f"dropped {text}")
 
     def raise_alert(self, text: str) -> None:
         self._alerts.raise_alert(text, self._clock.time_us() / 1e6, _log)

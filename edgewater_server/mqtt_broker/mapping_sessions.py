@@ -28,7 +28,7 @@ from stream_jobs.service_alerts import DataLoss
 
 from .connection import ClientConnection
 from .denied_publishes import DenialTracker
-from .journal import Journal
+from .journal import JOURNAL_SUFFIX, Journal, list_journals
 from .router import Router
 from .settings import MqttSettings
 from .stored_session import StoredSession
@@ -39,15 +39,14 @@ __all__ = ["MappingSessions", "SessionSource"]
 
 _log = logging.getLogger(__name__)
 REMOVAL_DELAY_S = 60.0
-_SUFFIX = ".journal"
 
 
 @dataclass(frozen=True, slots=True)
 class SessionSource:
-    """`poll_topics` takes the broker's URL, and returns each MQTT mapping's filter, or None if nothing has changed."""
+    """`poll_topics` takes the broker's URL, and returns each MQTT mapping's filters, or None if none has changed."""
 
     access: JournalAccess
-    poll_topics: Callable[[str], dict[str, str] | None]
+    poll_topics: Callable[[str], dict[str, tuple[str, ...]] | None]
 
 
 class MappingSessions:
@@ -60,18 +59,18 @@ class MappingSessions:
         self._denials = denials
         self.sessions: dict[str, StoredSession] = {}
         self._url = ""
-        self._topics: dict[str, str] = {}
-        """The filter of each MQTT mapping. It is empty for one that reads from other brokers."""
+        self._topics: dict[str, tuple[str, ...]] = {}
+        """The filters of each MQTT mapping. One that reads from other brokers has none."""
 
     def open(self, url: str) -> None:
         """Load the journals and the settings. The stack's services reach the broker at `url`."""
         self._url = url
-        for path in sorted(self._source.access.folder.glob(f"*{_SUFFIX}")):
-            self._topics[path.stem] = self._open_session(path.stem).journal.state.topic
+        for path in list_journals(self._source.access.folder):
+            self._topics[path.stem] = self._open_session(path.stem).journal.state.topics
         self._follow_settings()
 
     def _get_path(self, name: str) -> Path:
-        return self._source.access.folder / f"{name}{_SUFFIX}"
+        return self._source.access.folder / f"{name}{JOURNAL_SUFFIX}"
 
     def _open_session(self, name: str) -> StoredSession:
         if name not in self.sessions:
@@ -115,21 +114,24 @@ class MappingSessions:
         if (topics := self._source.poll_topics(self._url)) is not None:
             self._topics = topics
 
-        for name, topic in self._topics.items():
-            if not topic:
+        for name, filters in self._topics.items():
+            if not filters:
                 continue
-            self._follow_rename(name, topic)
+            self._follow_rename(name, filters)
             session = self._open_session(name)
-            if session.journal.state.topic != topic:
-                session.journal.state = msgspec.structs.replace(session.journal.state, topic=topic)
+            if session.journal.state.topics != filters:
+                session.journal.state = msgspec.structs.replace(
+                    session.journal.state, topic=filters[0], more_topics=filters[1:]
+                )
             if session.connection is None:
-                session.add_filter(topic)
+                for topic_filter in filters:
+                    session.add_filter(topic_filter)
 
-    def _follow_rename(self, name: str, topic: str) -> None:
+    def _follow_rename(self, name: str, filters: tuple[str, ...]) -> None:
         if name in self.sessions:
             return
         for former_name, session in self.sessions.items():
-            if former_name not in self._topics and session.journal.state.topic == topic:
+            if former_name not in self._topics and set(session.journal.state.topics) == set(filters):
                 session.journal.rename(self._get_path(name))
                 self.sessions[name] = self.sessions.pop(former_name)
                 return

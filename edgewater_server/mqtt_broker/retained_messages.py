@@ -39,6 +39,9 @@ class RetainedMessages:
         self.bytes += size
         return True
 
+    def get(self, topic: str) -> Message | None:
+        return self._by_topic.get(topic)
+
     def find(self, topic_filter: str, now_s: float) -> list[Message]:
         if has_wildcard(topic_filter):
             topics = [topic for topic in self._by_topic if filter_matches(topic_filter, topic)]

@@ -57,6 +57,10 @@ class Router:
         self._sensors = sensors
         self.subscriptions.clear_cache()
 
+    def is_permitted(self, user: str | None, action: Action, topic: str) -> bool:
+        """Return True if the ACL allows the action, without reporting a denial."""
+        return user is None or not self._access.denies(user, action, topic)
+
     def allows(self, user: str | None, action: Action, topic: str) -> bool:
         """Return True if the ACL allows the action. A denial is counted and reported unless it is routine."""
         if user is None or not self._access.denies(user, action, topic):
@@ -69,7 +73,7 @@ class Router:
         return False
 
     def _may_read(self, subscriber: Subscriber, topic: str) -> bool:
-        return subscriber.user is None or not self._access.denies(subscriber.user, "read", topic)
+        return self.is_permitted(subscriber.user, "read", topic)
 
     def _report_withheld(self, subscriber: Subscriber, topic: str) -> None:
         advice = f"to which it subscribes; allow it with grants = '{subscriber.user} read TOPIC' in [mqtt]"
@@ -80,7 +84,8 @@ class Router:
     def find_full_subscriber(self, topic: str, sender: Subscriber) -> Subscriber | None:
         """Return a subscriber for which the sender must wait before it publishes to this topic."""
         for subscriber, _, own_delivery in self.subscriptions.find_matches(topic):
-            if subscriber.is_full and (subscriber is not sender or own_delivery is not None):
+            is_recipient = subscriber is not sender or own_delivery is not None
+            if is_recipient and subscriber.is_full and subscriber.may_delay(topic):
                 return subscriber
         return None
 
@@ -95,8 +100,8 @@ class Router:
         message.arrived_us = time.time_ns() // 1000
         self.received += 1
         self.received_bytes += len(message.payload)
-        if message.retain and not self.retained.store(message):
-            self._report_not_retained(message.topic)
+        if message.retain:
+            self.retain(message)
 
         for subscriber, delivery, own_delivery in self.subscriptions.find_matches(message.topic):
             if subscriber is not sender:
@@ -108,9 +113,13 @@ class Router:
                 self._report_withheld(match.subscriber, message.topic)
         return True
 
-    def _report_not_retained(self, topic: str) -> None:
+    def retain(self, message: Message) -> None:
+        """Keep a message for later subscribers, or report that there is no space."""
+        if self.retained.store(message):
+            return
+
         text = (
-            f"{quote_value(topic)} is not retained: {self.retained.bytes:,} bytes are already; "
+            f"{quote_value(message.topic)} is not retained: {self.retained.bytes:,} bytes are already; "
             "raise retained_bytes_max in [mqtt]"
         )
         self._denials.record_drop(text)

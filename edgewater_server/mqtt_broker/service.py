@@ -75,6 +75,7 @@ async def _serve(run_dir: Path | None, broker: EmbeddedBroker) -> int:
                 handshakes_refused=broker.refused_clients.count,
                 refused_clients=broker.refused_clients.list_lasting(time.monotonic()),
                 journal_problems=() if broker.mappings is None else broker.mappings.list_problems(),
+                unread_topics=broker.unread_topics.list_entries(broker.port),
                 **broker.refusals.status_fields() | broker.counters(),
             )
         )
@@ -110,4 +111,4 @@ def run(
         )
         settings = replace(settings, connections_max=available_files)
     access = AccessControlList(build_rules(mapped=mapped, grants=parse_grants(settings.grants)))
-    return asyncio.run(_serve(run_dir, EmbeddedBroker(settings, access, session_source)))
+    return asyncio.run(_serve(run_dir, EmbeddedBroker(settings, access, session_source, run_dir)))

@@ -52,10 +52,13 @@ class MqttSettings:
         maximum=16 * MIB,
     )
     queue_bytes_max: int = setting(
-        8 * MIB, help="maximum bytes queued per subscriber; at the limit, publishers wait", minimum=64 * KIB
+        8 * MIB, help="maximum bytes queued per subscriber; see queue_messages_max", minimum=64 * KIB
     )
     queue_messages_max: int = setting(
-        10_000, help="maximum messages queued per subscriber; at the limit, publishers wait", minimum=1
+        10_000,
+        help="maximum messages queued per subscriber; then Edgewater's services make publishers wait, and "
+        "other subscribers lose messages",
+        minimum=1,
     )
     in_flight_max: int = setting(
         1000, help="QoS 1 messages sent to one subscriber and not yet acknowledged", minimum=1, maximum=60_000

@@ -95,12 +95,16 @@ class StoredSession(Subscriber):
     def queued_bytes(self) -> int:
         return self.journal.size
 
+    def may_delay(self, topic: str) -> bool:
+        return not topic.startswith("edgewater/")
+
     def offer(self, message: Message, delivery: Delivery) -> None:
         if message.topic.startswith("edgewater/"):
             return  # Agents have their own spools, and their batches would fill the journal of a mapping of `#`.
 
         journal = self.journal
-        retain = message.retain and delivery.keeps_retain
+        # A mapping stores a message with the retain flag, but does not take it for a sign of life.
+        retain = message.is_repetition or (message.retain and delivery.keeps_retain)
         is_caught_up = self._in_flight == len(journal.records)
         if not message.qos and is_caught_up and self.connection is not None and self.connection.is_writable:
             self._send(self.connection, message, 0, retain=retain)
@@ -170,7 +174,9 @@ class StoredSession(Subscriber):
 
     def _get_recent_loss(self) -> JournalState:
         state = self.journal.state
-        return state if time.time() - state.lost_at_s < LOSS_REPORT_S else JournalState(state.topic)
+        if time.time() - state.lost_at_s < LOSS_REPORT_S:
+            return state
+        return JournalState(state.topic, more_topics=state.more_topics)
 
     def _record_loss(self, *, dropped: int = 0, damaged_bytes: int = 0) -> None:
         loss = self._get_recent_loss()

@@ -1,8 +1,9 @@
 """Queue the outgoing messages of each subscriber of the embedded broker.
 
-A message is written directly to a subscriber that keeps up, and queued otherwise. When a queue is full, the broker
-stops reading from its publishers, so TCP backpressure reaches all the way to the devices' spools. A subscriber that
-reads nothing for `stall_timeout_s` while publishers wait is disconnected, so it cannot block the others for long.
+A message is written directly to a subscriber that keeps up, and queued otherwise. When the queue of one of our
+services is full (`service_queues.py`), the broker stops reading from its publishers, so TCP backpressure reaches all
+the way to the devices' spools. Any other subscriber loses the messages that do not fit, and is reported. A subscriber
+that reads nothing from a full queue for `stall_timeout_s` is disconnected.
 
 Guarantees: each publisher's messages are delivered in order. Queued messages are lost with the subscriber's connection.
 
@@ -17,8 +18,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from edgewater.errors import quote_value
-
 from .settings import MqttSettings
 from .subscriptions import Delivery
 from .wire.incoming import Connect, Message
@@ -29,7 +28,7 @@ __all__ = ["PACKET_IDS", "OutputStream", "Subscriber", "SubscriberQueue"]
 
 PACKET_IDS = 65535
 _OVERFILL_FACTOR = 4
-"""Wills and retained messages have no publisher that could wait, so they may fill a queue this many times."""
+"""Retained messages, and wills for a service, cannot be slowed down, so they may fill a queue this many times."""
 
 
 class OutputStream(Protocol):
@@ -51,6 +50,8 @@ class Subscriber(ABC):
     def __init__(self, user: str | None, settings: MqttSettings, now: Callable[[], float]) -> None:
         self.user = user
         self.sent = 0
+        self.is_third_party = False
+        """Whether the client is none of Edgewater's services and agents. Only the list of unread topics uses this."""
         self._settings = settings
         self._now = now
         self._progress_at_s = now()
@@ -59,12 +60,16 @@ class Subscriber(ABC):
     @property
     @abstractmethod
     def is_full(self) -> bool:
-        """Whether publishers must wait before `offer()` is called."""
+        """Whether the publishers that it `may_delay()` must wait before `offer()` is called."""
 
     @property
     @abstractmethod
     def queued_bytes(self) -> int:
         """The size of the messages that are kept for the client."""
+
+    def may_delay(self, topic: str) -> bool:  # noqa: ARG002 - services decide by the topic
+        """Return True if the topic's publishers must wait while the subscriber is full."""
+        return False
 
     @abstractmethod
     def offer(self, message: Message, delivery: Delivery) -> None:
@@ -82,10 +87,6 @@ class Subscriber(ABC):
     def is_stalled(self) -> bool:
         return self._now() - self._progress_at_s >= self._settings.stall_timeout_s
 
-    @property
-    def blocks_publishers(self) -> bool:
-        return bool(self._waiting_publishers)
-
     def call_when_free(self, resume: Callable[[], None]) -> None:
         self._waiting_publishers.append(resume)
 
@@ -100,7 +101,7 @@ class Subscriber(ABC):
 
 
 class SubscriberQueue(Subscriber):
-    """The messages for one connected client. `report_drop` is called with the reason for each that it cannot get."""
+    """The messages for one connected client. `report_drop` takes the topic and the reason for each that it loses."""
 
     def __init__(
         self,
@@ -109,9 +110,10 @@ class SubscriberQueue(Subscriber):
         user: str | None,
         settings: MqttSettings,
         now: Callable[[], float],
-        report_drop: Callable[[str], None],
+        report_drop: Callable[[str, str], None],
     ) -> None:
         super().__init__(user, settings, now)
+        self.is_third_party = not client.client_id.startswith("edgewater-")
         self._stream = stream
         self._client = client
         self._report_drop = report_drop
@@ -138,11 +140,19 @@ class SubscriberQueue(Subscriber):
                 self._send(message, delivery)
                 return
             self._progress_at_s = self._now()
-        elif self._measure_fill() >= _OVERFILL_FACTOR:
-            self._drop(message, "its queue is full; raise queue_messages_max and queue_bytes_max in [mqtt]")
+        elif not self._has_space(message, delivery):
+            advice = "let it subscribe to less, or raise queue_messages_max and queue_bytes_max in [mqtt]"
+            self._report_drop(message.topic, f"it reads too slowly, and its queue is full; {advice}")
             return
         self._queue.append((message, delivery))
         self._bytes += message.size
+
+    def _has_space(self, message: Message, delivery: Delivery) -> bool:
+        fill = self._measure_fill()
+        if fill < 1:
+            return True
+        may_overfill = (message.retain and delivery.keeps_retain) or self.may_delay(message.topic)
+        return may_overfill and fill < _OVERFILL_FACTOR
 
     def on_puback(self, packet_id: int) -> None:
         self._in_flight.discard(packet_id)
@@ -176,7 +186,8 @@ class SubscriberQueue(Subscriber):
         retain = message.retain and delivery.keeps_retain
         packet = encode_publish(message.topic, message.payload, packet_id, properties, retain=retain)
         if len(packet) > self._client.packet_bytes_max:
-            self._drop(message, f"it accepts packets of {self._client.packet_bytes_max:,} bytes, not {len(packet):,}")
+            reason = f"it accepts packets of {self._client.packet_bytes_max:,} bytes, not {len(packet):,}"
+            self._report_drop(message.topic, reason)
             return
 
         if packet_id:
@@ -196,6 +207,3 @@ class SubscriberQueue(Subscriber):
             remaining_s = max(0, message.expiry_s - int(self._now() - message.arrived_s))
             properties += Property.MESSAGE_EXPIRY.encode(remaining_s.to_bytes(4))
         return properties
-
-    def _drop(self, message: Message, reason: str) -> None:
-        self._report_drop(f"{quote_value(message.topic)} for {quote_value(self._client.client_id)}: {reason}")

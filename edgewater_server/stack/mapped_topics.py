@@ -25,8 +25,8 @@ class MappedTopics:
         self._file = settings_file
         self._version: FileVersion = None
 
-    def poll(self, own_url: str) -> dict[str, str] | None:
-        """Return each MQTT mapping's filter by its name, with "" for one that does not read from `own_url`.
+    def poll(self, own_url: str) -> dict[str, tuple[str, ...]] | None:
+        """Return each MQTT mapping's filters by its name. One that does not read from `own_url` has none.
 
         Return None if the settings are unchanged or invalid.
         """
@@ -42,7 +42,7 @@ class MappedTopics:
             _log.warning("the mappings' sessions stay as they are: %s", error)
             return None
 
-    def _load(self, copy: Path, own_url: str) -> dict[str, str]:
+    def _load(self, copy: Path, own_url: str) -> dict[str, tuple[str, ...]]:
         configuration = StackConfig(copy)
         if not configuration.has_mappings:
             return {}
@@ -53,5 +53,5 @@ class MappedTopics:
         for mapping in parse_document(replace(TomlFile.read(copy), path=self._file)):
             if mapping.uses_mqtt:
                 urls = parse_broker_urls(mapping.mqtt or default_urls)
-                topics[mapping.name] = mapping.topic if any(is_same_broker(url, own_url) for url in urls) else ""
+                topics[mapping.name] = mapping.topics if any(is_same_broker(url, own_url) for url in urls) else ()
         return topics

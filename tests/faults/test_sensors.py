@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from edgewater.status.status_file import read_status
+from edgewater_server.backup import create, journals
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.forked import run
 from tests.support.ports import free_port
@@ -19,7 +20,7 @@ from tests.support.required import requires
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.running_stack import RunningStack
 from tests.support.services.sensors import MAPPING, Sensors
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S, until
 
 pytestmark = pytest.mark.timeout(420)
 
@@ -72,15 +73,51 @@ def test_acknowledged_messages_survive_edits_a_restart_and_a_kill_of_each_servic
         site.save(MAPPING.replace('"sensors"', '"meters"') + 'topic = "sensors/+/count"\n')
         assert sensors.assert_stored(site.directory) == 0
 
+        with MqttClient("127.0.0.1", site.port, "panel") as client:
+            client.publish("hall/target", b"19.5", retain=True)
         assert site.interrupt() == 0
         site.settings.write_text(MAPPING + 'topic = "sensors/+/count"\n')
         site.start()
         sensors.assert_stored(site.directory)
+        with MqttClient("127.0.0.1", site.port, "panel") as client:
+            client.subscribe("hall/#")
+            assert client.wait_received(1) == [("hall/target", b"19.5")]
 
         for service in random.Random(seed).sample(["mqtt", "mapping", "log", "worker"], 4):
             sensors.wait_for_acknowledgements()
             site.kill(service)
         sensors.assert_stored(site.directory)
+
+
+def test_restored_backup_has_each_message_from_before_it_and_none_twice(tmp_path, monkeypatch):
+    copy_log = create.copy_log
+
+    def copy_log_late(*folders):
+        sensors.assert_stored(site.directory)  # Whatever the backup has seen in the journal is now in the log too.
+        return copy_log(*folders)
+
+    monkeypatch.setattr(create, "copy_log", copy_log_late)
+    monkeypatch.setattr(journals, "STUCK_AFTER_S", DEADLINE_S)
+    with run_site(tmp_path) as site:
+        with Sensors(site.port) as sensors:
+            sensors.wait_for_acknowledgements()
+            expected = {(sensor.name, number) for sensor in sensors.sensors for number in sensor.list_acknowledged()}
+            backup = create.back_up(site.directory, str(site.directory / "lake"), tmp_path / "backups", print)
+        assert site.interrupt() == 0
+
+        site.directory.rename(tmp_path / "before")
+        assert run(edgewater("restore", backup.path, "--dir", site.directory)).returncode == 0
+        site.start()
+        with MqttClient("127.0.0.1", site.port, "marker") as client:
+            for sensor in sensors.sensors:
+                client.publish(f"sensors/{sensor.name}/count", b"-1")
+
+        until(site.rows, what="rows")
+        with lake.open(site.directory) as data_lake:
+            until(lambda: len(data_lake.query("FROM readings WHERE value = -1").dicts()) == 4, what="the last rows")
+            rows = [(row["device"], row["value"]) for row in data_lake.query("FROM readings").dicts()]
+        assert expected <= set(rows)
+        assert len(rows) == len(set(rows))
 
 
 @pytest.mark.extended

@@ -44,7 +44,7 @@ FILTERS_PER_PACKET_MAX = 10_000
 
 
 class Message(msgspec.Struct, gc=False):
-    """A published message or a will. `properties` are forwarded as they are. The broker sets the two times."""
+    """A published message or a will. `properties` are forwarded as they are. The broker sets the last four."""
 
     topic: str
     payload: bytes
@@ -57,6 +57,10 @@ class Message(msgspec.Struct, gc=False):
     """The monotonic time of arrival, from which the expiry counts."""
     arrived_us: int = 0
     """The Unix time of arrival."""
+    is_repetition: bool = False
+    """Whether a Mosquitto bridge has only repeated the topic's retained message."""
+    is_from_last_run: bool = False
+    """Whether the message was retained before the broker's restart."""
 
     @property
     def size(self) -> int:

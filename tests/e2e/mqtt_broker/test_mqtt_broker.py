@@ -194,9 +194,9 @@ def test_packet_that_violates_the_protocol_closes_the_connection(
 
 
 @pytest.mark.extended
-def test_slow_subscriber_applies_backpressure_and_loses_no_message(tmp_path: Path) -> None:
+def test_slow_service_applies_backpressure_and_loses_no_message(tmp_path: Path) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", str(256 * 1024)) as broker:
-        slow = RawClient(broker.host, broker.port, "slow")
+        slow = RawClient(broker.host, broker.port, "edgewater-mapping-slow")
         slow.subscribe("t", qos=0)
         with client(broker, "publisher") as publisher:
             infos = [publisher.publish("t", bytes(8000), wait=False) for _ in range(1000)]
@@ -215,8 +215,8 @@ def test_slow_subscriber_applies_backpressure_and_loses_no_message(tmp_path: Pat
 @pytest.mark.extended
 def test_stalled_subscriber_is_closed_and_others_receive_every_message(tmp_path: Path) -> None:
     options = ["--queue-bytes-max", str(256 * 1024), "--stall-timeout-s", str(2 * PATIENCE)]
-    with EmbeddedMqtt(tmp_path / "run", *options) as broker, client(broker, "awake") as awake:
-        asleep = RawClient(broker.host, broker.port, "asleep")
+    with EmbeddedMqtt(tmp_path / "run", *options) as broker, client(broker, "edgewater-mapping-awake") as awake:
+        asleep = RawClient(broker.host, broker.port, "edgewater-mapping-asleep")
         asleep.subscribe("t")
         awake.subscribe("t")
         with client(broker, "publisher") as publisher:
@@ -233,7 +233,7 @@ def test_stalled_subscriber_is_closed_and_others_receive_every_message(tmp_path:
 def test_queue_stays_bounded_with_many_publishers_and_a_stalled_subscriber(tmp_path: Path, record_property) -> None:
     queue_bytes_max = MqttSettings().queue_bytes_max
     with EmbeddedMqtt(tmp_path / "run", "--stall-timeout-s", "3600") as broker:
-        asleep = RawClient(broker.host, broker.port, "asleep")
+        asleep = RawClient(broker.host, broker.port, "edgewater-mapping-asleep")
         asleep.subscribe("t")
         publishers = [RawClient(broker.host, broker.port, f"p{number}") for number in range(20)]
         body = RawClient.text("t") + b"\x00\x01" + bytes(64 * 1024)
@@ -292,7 +292,7 @@ def test_broker_at_connections_max_rejects_clients_until_one_leaves(tmp_path: Pa
 @pytest.mark.extended
 def test_broker_with_stalled_clients_exits_0_on_sigterm(tmp_path: Path, record_property) -> None:
     with EmbeddedMqtt(tmp_path / "run", "--queue-bytes-max", "65536", "--stall-timeout-s", "3600") as broker:
-        asleep = RawClient(broker.host, broker.port, "asleep")
+        asleep = RawClient(broker.host, broker.port, "edgewater-mapping-asleep")
         asleep.subscribe("t")
         publisher = RawClient(broker.host, broker.port, "publisher")
         publisher.socket.settimeout(0.5)

@@ -17,18 +17,30 @@ def encode_packet(first_byte, body):
     return bytes([first_byte]) + encode_varint(len(body)) + body
 
 
-def encode_connect(client_id, login=()):
-    """Return a CONNECT of MQTT 5."""
-    header = encode_string("MQTT") + bytes([5, 0xC2 if login else 0x02, 0, 0, 0])
-    return encode_packet(0x10, header + b"".join(map(encode_string, (client_id, *login))))
+def encode_connect(client_id, login=(), will=()):
+    """Return a CONNECT of MQTT 5. `will` is a topic and a payload."""
+    flags = 0x02 | (0xC0 if login else 0) | (0x24 if will else 0)
+    header = encode_string("MQTT") + bytes([5, flags, 0, 0, 0])
+    will_properties = b"\x00" if will else b""
+    texts = b"".join(map(encode_string, (*will, *login)))
+    return encode_packet(0x10, header + encode_string(client_id) + will_properties + texts)
+
+
+def encode_subscribe(topic_filter):
+    return encode_packet(0x82, b"\x00\x01\x00" + encode_string(topic_filter) + b"\x01")
+
+
+def encode_publish(topic, payload, retain=False):
+    """Return a PUBLISH of MQTT 5 with QoS 1."""
+    return encode_packet(0x32 | retain, encode_string(topic) + b"\x00\x01\x00" + payload)
 
 
 class FakeSocket(asyncio.Transport):
-    def __init__(self, broker):
+    def __init__(self, broker, credentials=None):
         super().__init__()
         self.received = b""
         self._is_closed = False
-        self._connection = ClientConnection(broker, Credentials(is_open_port=True))
+        self._connection = ClientConnection(broker, credentials or Credentials(is_open_port=True))
         self._connection.connection_made(self)
 
     async def send(self, data, chunk_bytes=65536):

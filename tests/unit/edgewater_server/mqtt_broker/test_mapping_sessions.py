@@ -3,59 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 
 from edgewater_server.mqtt_broker import mapping_sessions
-from edgewater_server.mqtt_broker.acl import AccessControlList
-from edgewater_server.mqtt_broker.broker import EmbeddedBroker
-from edgewater_server.mqtt_broker.journal import decode_message
-from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.mqtt_broker.wire.incoming import Message
-from edgewater_server.stack.mapped_topics import MappedTopics
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string
+from tests.support.fakes.journaling_broker import connect_mapping, list_journals, mapping, publish, run_broker, save
 from tests.support.faults.failing_files import watch_files
-
-
-def mapping(name="plant", topic="plant/#"):
-    return f'[[mappings]]\nname = "{name}"\ntopic = "{topic}"\ndevice = "pump"\n'
-
-
-def save(folder, text):
-    (folder / "saved").write_text(text)
-    (folder / "saved").replace(folder / "edgewater.toml")
-
-
-@contextlib.asynccontextmanager
-async def run_broker(folder, text, **settings):
-    save(folder, text)
-    topics = MappedTopics(folder / "edgewater.toml")
-    source = mapping_sessions.SessionSource(JournalAccess(folder / "journal", "key"), topics.poll)
-    broker = EmbeddedBroker(MqttSettings(port=0, **settings), AccessControlList(()), source)
-    await broker.start()
-    try:
-        yield broker
-    finally:
-        await broker.shutdown()
-
-
-def publish(broker, *topics, qos=1, retain=False):
-    for topic in topics:
-        broker.router.publish(Message(topic, b"1", qos, retain))
-
-
-def list_journals(broker):
-    return {
-        name: [decode_message(record).topic for record in session.journal.records]
-        for name, session in broker.mappings.sessions.items()
-    }
-
-
-async def connect_mapping(broker, topic="plant/#", key="key"):
-    client = FakeSocket(broker)
-    await client.send(encode_connect("edgewater-mapping-plant", login=("plant", key)))
-    await client.send(encode_packet(0x82, b"\x00\x01\x00" + encode_string(topic) + b"\x01"))
-    return client
 
 
 def test_first_start_journals_for_the_mappings_of_this_broker_but_never_the_batches_of_agents(tmp_path):

@@ -21,8 +21,11 @@ class Client:
         self.is_writable = True
         self.now_s = 0.0
         self.queue = SubscriberQueue(
-            self, connect or Connect(), None, MqttSettings(**settings), lambda: self.now_s, self.drops.append
+            self, connect or Connect(), None, MqttSettings(**settings), lambda: self.now_s, self.report_drop
         )
+
+    def report_drop(self, topic, reason):
+        self.drops.append(f"{topic}: {reason}")
 
     def send(self, packet):
         self.packets.append(packet)
@@ -111,7 +114,7 @@ def test_messages_that_cannot_wait_overfill_a_queue_up_to_a_limit_and_the_rest_i
     client = Client(queue_messages_max=2)
     client.is_writable = False
     for _ in range(10):
-        client.offer()
+        client.offer(retain=True)
     assert (client.queue.queued_bytes, len(client.drops)) == (16, 2)
 
 
@@ -143,4 +146,4 @@ def test_message_over_the_clients_packet_limit_is_reported_and_takes_no_place_in
     client.offer(b"four")
     client.offer(b"one")
     assert [len(packet) for packet in client.packets] == [10]
-    assert client.drops == ["'t' for 'panel': it accepts packets of 10 bytes, not 11"]
+    assert client.drops == ["t: it accepts packets of 10 bytes, not 11"]

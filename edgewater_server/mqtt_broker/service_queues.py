@@ -1,0 +1,58 @@
+"""Recognize Edgewater's own services among the subscribers. Only their queues make publishers wait.
+
+A service is known by its certificate. On a port without authentication, where every client is trusted, its client id
+suffices.
+"""
+
+from __future__ import annotations
+
+from edgewater.protocol.call_messages import REPLY_TOPIC_PREFIX
+from edgewater.protocol.topics import REPORTED_TOPIC_PREFIX, shard_filters
+
+from .connection import Credentials
+from .subscriber_queues import SubscriberQueue
+from .subscriptions import Delivery
+from .wire.incoming import Message
+
+__all__ = ["choose_queue_type"]
+
+_BRIDGE_PREFIXES = [topic_filter.partition("+")[0] for topic_filter in shard_filters()]
+_SERVICE_PREFIXES = (*_BRIDGE_PREFIXES, REPLY_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX)
+
+
+class ServiceQueue(SubscriberQueue):
+    """The queue of a bridge, a gateway or a controller."""
+
+    def may_delay(self, topic: str) -> bool:
+        # Agents have client ids of the same form, but read other topics.
+        return topic.startswith(_SERVICE_PREFIXES)
+
+
+class MappingQueue(SubscriberQueue):
+    """The queue of a mapping that runs apart from `edgewater up`, and so has no journal."""
+
+    def may_delay(self, topic: str) -> bool:
+        return not topic.startswith("edgewater/")
+
+    def offer(self, message: Message, delivery: Delivery) -> None:
+        if message.is_from_last_run:
+            return  # Each restart of the broker would store the value again.
+        super().offer(message, delivery)
+
+
+_BY_CERTIFICATE: dict[str, type[SubscriberQueue]] = {
+    "service:bridge": ServiceQueue,
+    "service:controller": ServiceQueue,
+    "service:gateway": ServiceQueue,
+    "service:mapping": MappingQueue,
+}
+
+
+def choose_queue_type(credentials: Credentials, client_id: str) -> type[SubscriberQueue]:
+    if credentials.certificate_name is not None:
+        name = credentials.certificate_name.replace("/", ":")  # The ACL accepts both spellings.
+        return _BY_CERTIFICATE.get(name, SubscriberQueue)
+
+    if credentials.is_open_port and client_id.startswith("edgewater-"):
+        return MappingQueue if client_id.startswith("edgewater-mapping-") else ServiceQueue
+    return SubscriberQueue
