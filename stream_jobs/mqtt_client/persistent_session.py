@@ -90,6 +90,8 @@ class PersistentConnection(MqttConnection):
         earlier_filters = dict.fromkeys((*self._filters, *self.stale_filters))
         self.stale_filters = [name for name in earlier_filters if name not in filters]
         self._subscribed.difference_update(self.stale_filters)
+        if self._uses_journal:
+            self._subscribed.clear()  # There a SUBSCRIBE replaces all filters, so it must have the unchanged ones too.
         self._pending_subscribes.clear()
         self._was_subscribed = False
         self._has_changed_filters = True

@@ -35,7 +35,13 @@ from stream_jobs.mappings.decoding.series_names import SeriesNaming
 from stream_jobs.mappings.formats.parsers import FORMATS
 
 from .config_keys import ENTRIES_MAX, KEYS, apply_check, check_keys, format_unknown
-from .key_checks import describe_changed_keys, find_misspelled_ranges, find_useless_entries, find_useless_keys
+from .key_checks import (
+    describe_changed_keys,
+    describe_doubled_values,
+    find_misspelled_ranges,
+    find_useless_entries,
+    find_useless_keys,
+)
 from .presets import PRESETS, Preset
 from .rules import ColumnRule, Mapping, MappingRule
 from .source_config import check_broker_urls, parse_http_token, parse_kafka_topic, parse_source, parse_topic_filters
@@ -149,7 +155,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
     elif payload_format == "influx":
         rules = (adapt_to_line_protocol(rules[0], _parse_series_naming(table), has_reading="reading" in table),)
 
-    return Mapping(
+    mapping = Mapping(
         name=name,
         topics=topics,
         mqtt=apply_check(table, "mqtt", check_broker_urls, table.text("mqtt")),
@@ -171,6 +177,9 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         place=table.location(),
         definition=repr(table.values),
     )
+    if warning := describe_doubled_values(mapping):
+        return dataclasses.replace(mapping, warnings=(*warnings, f"{warning} ({table.location('topic')})"))
+    return mapping
 
 
 def _remove_useless_keys(table: TomlTable, preset: str, rules: tuple[MappingRule, ...]) -> tuple[str, ...]:

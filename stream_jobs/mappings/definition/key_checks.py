@@ -12,9 +12,16 @@ from typing import Any
 
 from edgewater.errors import quote_value
 
-from .rules import MappingRule
+from .rules import Mapping, MappingRule
+from .topic_patterns import find_common_filter
 
-__all__ = ["describe_changed_keys", "find_misspelled_ranges", "find_useless_entries", "find_useless_keys"]
+__all__ = [
+    "describe_changed_keys",
+    "describe_doubled_values",
+    "find_misspelled_ranges",
+    "find_useless_entries",
+    "find_useless_keys",
+]
 
 _FORMAT_KEYS = ("time", "time_format", "value", "items")
 _READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset", "ends_offline")
@@ -32,6 +39,8 @@ _VALUE_PLACES = {
     "rtl_433": (),
 }
 """The presets whose readings are named after their fields alone, each with the envelopes around those fields."""
+_TWIN_TOPICS = {"tasmota": ("stat/+/RESULT", "stat/+/POWER"), "shelly": ("+/events/rpc", "+/status/+")}
+"""The presets whose devices send the same values on two topics. The first `+` is the device."""
 
 
 def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[MappingRule]) -> dict[str, str]:
@@ -82,6 +91,24 @@ def find_misspelled_ranges(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
             first, last = match.groups()
             advice = f"write {{{first}:{int(last) + 1}}} for the levels up to {last}"
             yield key, f"{match[0]} in `{key}` is only level {first} of the topic; {advice}"
+
+
+def describe_doubled_values(mapping: Mapping) -> str:
+    """Return a warning if a list of filters takes the same values of a device from two topics, or else ""."""
+    if mapping.preset not in _TWIN_TOPICS or len(mapping.topics) == 1:
+        return ""
+
+    first, second = _TWIN_TOPICS[mapping.preset]
+    device_level = first.split("/").index("+")
+    for topic_filter in mapping.topics:
+        topic = find_common_filter(topic_filter, first)
+        if not topic or mapping.ignores(topic):
+            continue
+
+        twin = second.replace("+", topic.split("/")[device_level], 1)
+        if not mapping.ignores(twin) and any(find_common_filter(other, twin) for other in mapping.topics):
+            return f"values that come on both {topic} and {twin} are stored twice; add one of them to `ignore_topics`"
+    return ""
 
 
 def _has_envelope(rules: Sequence[MappingRule]) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from edgewater.errors import RejectError
 from stream_jobs.mappings.vendors import lorawan, vendor_formats
 from stream_jobs.mappings.vendors.senml import unpack_senml
 from stream_jobs.mappings.vendors.vendor_records import RECORD_NAME
@@ -58,10 +59,17 @@ def _zigbee2mqtt_rules(device: str) -> tuple[MappingRule, ...]:
 
 _TASMOTA_SWITCH_TOPICS = (
     "POWER",
-    *(f"POWER{number}" for number in range(1, 9)),
+    *(f"POWER{number}" for number in range(1, 33)),
     *(f"{what}_{limit}" for what in ("POWER", "VOLTAGE", "CURRENT") for limit in ("LOW", "HIGH")),
 )
 """The last levels of the topics whose payload is ON or OFF."""
+
+_TASMOTA_INFO_TOPICS = (
+    *(f"#/INFO{number}" for number in range(1, 4)),
+    "#/STATUS",
+    *(f"#/STATUS{number}" for number in range(14)),
+)
+"""The messages at a start and the answers to `Status`. They are routine, so they must not be reported as unread."""
 
 
 def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
@@ -71,7 +79,7 @@ def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
     return (
         MappingRule(topic="+/+/#/LWT", device=name, identity=identity, values=_AVAILABILITY_VALUES),
         *(
-            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("TempUnit",))
+            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("Time", "TempUnit"))
             for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_SWITCH_TOPICS)
         ),
     )
@@ -82,10 +90,37 @@ def _number_rules(device: str) -> tuple[MappingRule, ...]:
     return (MappingRule(topic="#", device=name, values=_SWITCH_VALUES, selects_plain_values=True),)
 
 
-def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
+def _availability_rules(
+    topic: str, device: NameTemplate, added_levels: int, identity: NameTemplate | None = None
+) -> tuple[MappingRule, ...]:
+    """Return the rule for an availability topic, unless `device` needs something that only other messages have."""
+    if device.fields:
+        return ()
+    try:
+        name = device.shift_end(added_levels)
+    except RejectError:
+        return ()
+
+    unpack = vendor_formats.unpack_availability
     return (
-        MappingRule(topic="#/events/rpc", device=NameTemplate(device or "{:-2}"), items="params", time="ts"),
+        MappingRule(
+            topic=topic,
+            device=name,
+            identity=identity,
+            reading=RECORD_NAME,
+            value="value",
+            unpack=unpack,
+            values=_AVAILABILITY_VALUES,
+        ),
+    )
+
+
+def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
+    name = NameTemplate(device or "{:-2}")
+    return (
+        MappingRule(topic="#/events/rpc", device=name, items="params", time="ts"),
         _rules_with_unpacker("#/status/+", vendor_formats.unpack_shelly_status)(device)[0],
+        *_availability_rules("+/#/online", name, -1),
     )
 
 
@@ -110,7 +145,7 @@ ESPHOME_COMPONENTS = (
 def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
     name = NameTemplate(device or "{-4}")
     identity = None if device else NameTemplate("{:-3}")
-    return tuple(
+    states = tuple(
         MappingRule(
             topic=f"+/#/{kind}/+/state",
             device=name,
@@ -120,6 +155,20 @@ def _esphome_rules(device: str) -> tuple[MappingRule, ...]:
         )
         for kind in ESPHOME_COMPONENTS
     )
+
+    attributes = tuple(
+        MappingRule(
+            topic=f"+/#/{kind}/+/+/state",
+            device=name.shift_end(1),
+            identity=None if device else NameTemplate("{:-4}"),
+            reading=NameTemplate("{-3}.{-2}"),
+            selects_plain_values=True,
+        )
+        for kind in ("climate", "cover", "fan", "valve")
+    )
+
+    availability = _availability_rules("+/#/status", name, -2, identity=None if device else NameTemplate("{:-1}"))
+    return (*states, *attributes, *availability)
 
 
 def _rules_with_unpacker(
@@ -180,7 +229,13 @@ PRESETS = {
     "number": Preset(
         "sensors/DEVICE/NAME with a plain number, true, false, ON or OFF", "sensors/+/+", "{1}", _number_rules
     ),
-    "tasmota": Preset("tele/DEVICE/SENSOR, STATE and LWT of Tasmota", "tele/#", "{-2}", _tasmota_rules),
+    "tasmota": Preset(
+        "tele/DEVICE/SENSOR, STATE and LWT, and stat/DEVICE/POWER of Tasmota",
+        "tele/#",
+        "{-2}",
+        _tasmota_rules,
+        _TASMOTA_INFO_TOPICS,
+    ),
     "zigbee2mqtt": Preset(
         "zigbee2mqtt/FRIENDLY_NAME (with slashes too) and its availability",
         "zigbee2mqtt/#",
@@ -189,7 +244,7 @@ PRESETS = {
         ("+/bridge/#", "#/set", "#/set/+", "#/get", "#/get/+"),
     ),
     "shelly": Preset(
-        "DEVICE/events/rpc and DEVICE/status/... of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly_rules
+        "DEVICE/events/rpc, status/... and online of Shelly Gen2 and later", "+/events/rpc", "{:-2}", _shelly_rules
     ),
     "shelly1": Preset(
         "shellies/DEVICE/... of Shelly's first generation",
@@ -198,7 +253,13 @@ PRESETS = {
         _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}"), selects_plain_values=True),
         ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
     ),
-    "esphome": Preset("DEVICE/sensor/NAME/state of ESPHome", "+/+/+/state", "{-4}", _esphome_rules),
+    "esphome": Preset(
+        "DEVICE/sensor/NAME/state, other components and DEVICE/status of ESPHome",
+        "+/+/+/state",
+        "{-4}",
+        _esphome_rules,
+        ("homeassistant/status",),
+    ),
     "victron": Preset(
         "N/PORTAL/battery/0/Soc and others of Victron's Venus OS",
         "N/#",

@@ -28,7 +28,7 @@ RECOMMENDATIONS = {
     "tasmota": Recommendation(
         topics=("tele/#", "stat/#"),
         ignore_topics=("stat/#/RESULT",),
-        ends_offline=("ENERGY.Power",),
+        ends_offline=("ENERGY.Power*",),
         uses_receipt_time=True,
     ),
     "shelly": Recommendation(topics=("+/events/rpc", "+/online"), ends_offline=("*power",)),

@@ -37,6 +37,7 @@ KEY_FIELD = "{key}"
 """The path for which a FieldGetter returns the key of the item. No template can name a field so."""
 _PART = re.compile(r"\{([^{}]*)\}")
 _LEVELS = re.compile(r"(-?\d{1,3})?(:)?(-?\d{1,3})?\Z")
+_LEVEL_FROM_END = re.compile(r"(?<=[{:])-\d+")
 
 FieldGetter = Callable[[str], object]
 """Returns the value of the payload's field at a path, or None."""
@@ -136,6 +137,23 @@ class NameTemplate:
             self._parts.append(int(first))
         else:
             self._parts.append(slice(int(first) if first else None, int(last) if last else None))
+
+    def shift_end(self, added_levels: int) -> NameTemplate:
+        """Return the template that gives the same name for topics with `added_levels` more at their end.
+
+        Raise RejectError if the number is negative, and the template needs a level that is then missing.
+        """
+
+        def shift_level(level: re.Match[str]) -> str:
+            number = int(level[0]) - added_levels
+            if number >= 0:
+                raise RejectError(f"template {quote_value(self.text)}: shorter topics have no level {level[0]}")
+            return str(number)
+
+        def shift_placeholder(part: re.Match[str]) -> str:
+            return _LEVEL_FROM_END.sub(shift_level, part[0]) if _LEVELS.match(part[1]) else part[0]
+
+        return NameTemplate(_PART.sub(shift_placeholder, self.text))
 
     def fill(self, topic: str, field: FieldGetter) -> str:
         """Return the name. Raise RejectError if the topic lacks a level or the payload lacks a field that it needs."""

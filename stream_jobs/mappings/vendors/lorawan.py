@@ -85,13 +85,16 @@ def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
     if kind == "up":
         return [_unpack_chirpstack_uplink(device, event, time)]
     if kind == "status":
-        readings = {name: event[name] for name in _STATUS_FIELDS if name in event}
-        return [VendorRecord(device, readings, time=time, source=event)]
+        return [VendorRecord(device, _select_status(event), time=time, source=event)]
     if kind == "location":
         location = require_object(event.get("location", {}), "location")
         readings = {name: coordinate for name, coordinate in location.items() if name != "source"}
         return [VendorRecord(device, readings, time=time, source=event, places=("location",))]
     return []
+
+
+def _select_status(event: dict[str, Any]) -> dict[str, Any]:
+    return {name: event[name] for name in _STATUS_FIELDS if name in event}
 
 
 def _unpack_chirpstack_uplink(device: str, event: dict[str, Any], time: object) -> VendorRecord:
@@ -104,9 +107,8 @@ def _unpack_chirpstack_uplink(device: str, event: dict[str, Any], time: object) 
             decoded = parse_payload(decoded.encode("utf-8", "surrogatepass"))
     decoded = require_object(decoded or {}, "object")
     undecoded = _find_undecoded(event, "data", decoded)
-    return VendorRecord(
-        device, signal | decoded, time=time, source=event, places=("objectJSON", "object"), undecoded=undecoded
-    )
+    readings = signal | _select_status(event) | decoded
+    return VendorRecord(device, readings, time=time, source=event, places=("objectJSON", "object"), undecoded=undecoded)
 
 
 def _find_device_eui(event: dict[str, Any]) -> str:
@@ -124,12 +126,12 @@ def _classify_event(event: dict[str, Any]) -> str:
     """
     if "integrationName" in event or "gwCnt" in event:  # These have an `object` and a `margin` of their own.
         return ""
+    if any(name in event for name in _UPLINK_FIELDS):  # An uplink may also have the fields of the other kinds.
+        return "up"
     if "location" in event:
         return "location"
     if any(name in event for name in _STATUS_FIELDS):
         return "status"
     # A join of version 3 has `rxInfo` too, but no frame counter.
     is_empty_uplink = "rxInfo" in event and ("fCnt" in event or "deviceInfo" in event)
-    if is_empty_uplink or any(name in event for name in _UPLINK_FIELDS):
-        return "up"
-    return ""
+    return "up" if is_empty_uplink else ""

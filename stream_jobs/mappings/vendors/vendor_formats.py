@@ -14,6 +14,7 @@ from stream_jobs.mappings.decoding.series_names import SeriesNaming
 from .vendor_records import VendorRecord, require_object, require_objects
 
 __all__ = [
+    "unpack_availability",
     "unpack_cloudevents",
     "unpack_homie",
     "unpack_meshtastic",
@@ -25,6 +26,13 @@ __all__ = [
     "unpack_thingsboard",
     "unpack_zwave",
 ]
+
+
+def unpack_availability(topic: str, value: Any, _received_us: int) -> list[Any]:
+    """Unpack Shelly's DEVICE/online or ESPHome's DEVICE/status. Other payloads there belong to other systems."""
+    *device, name = topic.split("/")
+    is_availability = isinstance(value, bool) if name == "online" else value in ("online", "offline")
+    return [VendorRecord("-".join(device), value, name=name)] if is_availability else []
 
 
 def unpack_shelly_status(topic: str, value: Any, _received_us: int) -> list[Any]:

@@ -58,7 +58,7 @@ def test_no_broker_is_checked_unless_the_settings_name_it(tmp_path: Path) -> Non
 def test_every_service_passes_with_its_own_user(tmp_path: Path, broker: Mosquitto) -> None:
     sections = ("bridge", "gateway", "controller", "mapping")
     text = "".join(f'[{name}]\nmqtt = "{add_login(broker.url, f"service/{name}")}"\n' for name in sections)
-    findings = check(tmp_path, text + '[[mappings]]\nname = "sensors"\npreset = "number"\n')
+    findings = check(tmp_path, text + '[[mappings]]\nname = "sensors"\npreset = "number"\ntopic = ["a/#", "b/#"]\n')
     assert [(finding.status, finding.evidence.partition(" can ")[0]) for finding in findings] == [
         ("ok", service) for service in ("[bridge]", "[gateway]", "[controller]", "mapping sensors")
     ]

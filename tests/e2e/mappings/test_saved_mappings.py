@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import socket
 import threading
@@ -16,6 +17,13 @@ import pytest
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.status_file import read_status
 from edgewater.system.shared_files.last_good_files import version_of
+from edgewater_server.mqtt_broker.acl import AccessControlList
+from edgewater_server.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.mqtt_broker.journal import Journal, decode_message
+from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
+from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.stack.mapped_topics import MappedTopics
+from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
 from stream_jobs.mappings.reloader import MappingReloader
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
@@ -300,3 +308,98 @@ def test_version_whose_source_cannot_start_is_a_problem_and_changes_nothing(mapp
         (notice,) = mappings.status.notices
         assert notice["text"].endswith("restart the mapping service to apply the changes to [mapping]")
     assert mappings.read_rows() == {("pump", "m", "flow", 1): 1, ("pump", "m", "edited.flow", 2): 1}
+
+
+def list_table(*topics):
+    return table("plant") + f"topic = {list(topics)}\n"
+
+
+@contextmanager
+def run_journal_broker(mappings, port):
+    """Run the broker of `up` in a thread, with a journal for each mapping in the settings file."""
+    source = SessionSource(JournalAccess.from_environment(), MappedTopics(mappings.file).poll)
+    done = threading.Event()
+
+    async def serve():
+        broker = EmbeddedBroker(MqttSettings(port=port), AccessControlList(()), source)
+        await broker.start()
+        try:
+            await asyncio.to_thread(done.wait)
+        finally:
+            await broker.shutdown()
+
+    with ThreadPoolExecutor(1) as thread:
+        serving = thread.submit(asyncio.run, serve())
+        try:
+            until(lambda: listens("127.0.0.1", port), what="the broker")
+            yield
+        finally:
+            done.set()
+            serving.result(DEADLINE_S)
+
+
+def check_edits_of_a_list(mappings, port, **options):
+    """Start with the filters `a` and `b`, replace `b` by `c`, and restart."""
+    with MqttClient("127.0.0.1", port, "devices") as devices:
+
+        def publish(value, retain=False):
+            for level in "abc":
+                devices.publish(f"{level}/pump/{level}", b"%d" % value, retain=retain)
+
+        publish(1, retain=True)
+        with mappings.run(list_table("a/#", "b/#"), **options):
+            mappings.wait_for_rows(2)
+            mappings.save(list_table("c/#", "a/#"))
+            mappings.wait_for_rows(3)
+            (record,) = (mappings.directory / "run" / "subscriptions").iterdir()
+            until(lambda: "b/#" not in record.read_text(), what="the end of the removed subscription")
+            publish(2)
+            mappings.wait_for_rows(5)
+
+        publish(3)
+        with mappings.run(list_table("a/#", "c/#"), **options):
+            until(lambda: ("pump", "plant", "c", 3) in mappings.read_rows(), what="the last row")
+
+    readings = [("b", 1), *itertools.product("ac", (1, 2, 3))]
+    assert mappings.read_rows() == Counter(("pump", "plant", *reading) for reading in readings)
+
+
+def test_edited_list_of_topics_stores_each_message_of_mosquitto_once(mappings, broker):
+    check_edits_of_a_list(mappings, broker.port, mqtt=broker.url)
+
+
+@pytest.fixture
+def journal_port(tmp_path, monkeypatch):
+    monkeypatch.setattr(JournalAccess, "from_environment", lambda: JournalAccess(tmp_path / "journal", "key"))
+    return free_port()
+
+
+def test_edited_list_of_topics_stores_each_message_of_the_journal_once(mappings, journal_port):
+    url = f"mqtt://127.0.0.1:{journal_port}"
+    mappings.file.write_text(list_table("a/#", "b/#"))
+    with run_journal_broker(mappings, journal_port):
+        check_edits_of_a_list(mappings, journal_port, mqtt=url, embedded_mqtt=url)
+
+
+def test_journal_keeps_every_filter_of_a_list_across_a_restart_with_broken_settings(mappings, journal_port):
+    for text in (list_table("a/#", "b/#"), list_table("a/#", "a/+")):
+        mappings.file.write_text(text)
+        with run_journal_broker(mappings, journal_port), MqttClient("127.0.0.1", journal_port, "devices") as devices:
+            for level in "abc":
+                devices.publish(f"{level}/pump", b"1")
+
+    with closing(Journal(mappings.directory / "journal" / "plant.journal")) as journal:
+        assert [decode_message(record).topic for record in journal.records] == ["a/pump", "b/pump"] * 2
+        assert journal.state.topic == "a/#"  # The broker of an earlier release subscribes to this text.
+
+
+def test_victron_mapping_asks_for_all_values_and_stores_the_answer(mappings, broker):
+    text = table("boat", preset="victron", device="") + 'keep_alive = ["c0619a"]\n'
+    with MqttClient(broker.host, broker.port, "gx") as gx:
+        gx.subscribe("R/#")
+        with mappings.run(text, mqtt=broker.url):
+            assert gx.wait_received(1)[0] == ("R/c0619a/keepalive", b"")
+            gx.publish("N/c0619a/battery/0/Soc", b'{"value":87}')
+            mappings.wait_for_rows(1)
+
+    assert mappings.read_rows() == {("battery-0", "boat", "Soc", 87): 1}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.errors import StopError
+from edgewater.errors import SettingsError, StopError
 from edgewater.file_formats import Question
 from edgewater.file_formats.reading import row_source
 from stream_jobs.mappings.decoding.decode import MessageDecoder
@@ -205,3 +205,18 @@ def test_refused_file_writes_nothing(harness, content, mapping, reason):
         run(harness, content, mapping)
     assert not harness.list_imports()
     assert not harness.rows() + harness.dead_letters()
+
+
+def test_recording_is_read_by_every_filter_of_a_list(harness):
+    recording = "".join(f'{topic} {{"at":{AT_S},"v":1}}\n' for topic in ("r/a", "s/b", "t/c"))
+    run(harness, recording, JSON.replace('"r/+"', '["r/+", "s/+"]'))
+    assert list_rows(harness) == [("a", "v", 0, 1), ("b", "v", 0, 1)]
+
+
+def test_points_need_a_topic_only_if_their_names_depend_on_which_filter_of_a_list_applies(harness):
+    point = f"cpu,host=pi idle=1 {AT_S}000000000\n"
+    mapping = INFLUX.replace('"t/#"', '["t/a", "t/b"]')
+    with pytest.raises(SettingsError, match="takes names from the topic"):
+        run(harness, point, mapping.replace("{field:tags.host}", "{1}"))
+
+    assert run(harness, point, mapping).devices == {"pi"}

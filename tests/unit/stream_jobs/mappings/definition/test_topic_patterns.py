@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
+
 import pytest
+from paho.mqtt.client import topic_matches_sub
 
 from edgewater.errors import RejectError
-from stream_jobs.mappings.definition.topic_patterns import NameTemplate, topic_matches
+from stream_jobs.mappings.definition.topic_patterns import NameTemplate, find_common_filter, topic_matches
 
 
 @pytest.mark.parametrize(
@@ -33,3 +37,19 @@ def test_templates_fill_in_levels_fields_and_text(template: str, name: str) -> N
 def test_invalid_template_is_rejected(text: str) -> None:
     with pytest.raises(RejectError, match="template"):
         NameTemplate(text)
+
+
+def test_common_filter_matches_exactly_the_topics_that_paho_matches_with_both_filters() -> None:
+    def combine(levels: list[str], depth: int) -> list[str]:
+        return ["/".join(parts) for count in range(1, depth + 1) for parts in itertools.product(levels, repeat=count)]
+
+    @functools.cache
+    def match(topic_filter: str) -> set[str]:
+        return {topic for topic in combine(["a", "b", "c", "$d"], 3) if topic_matches_sub(topic_filter, topic)}
+
+    filters = combine(["a", "b", "$d", "+"], 2)
+    filters += ["#", *(f"{start}/#" for start in filters)]
+    for first, second in itertools.product(filters, repeat=2):
+        common = find_common_filter(first, second)
+        assert match(common) == match(first) & match(second), (first, second)
+        assert bool(common) == bool(match(common))

@@ -22,6 +22,8 @@ RX = {"rxInfo": [{"rssi": -70}]}
         ("up", V4 | RX | {"fCnt": 1, "data": "AQ==", "object": {"a": 1}}, {"rssi": -70, "a": 1}),
         ("up", V4 | RX, {"rssi": -70}),
         ("up", V3 | {"fCnt": 1, "data": "AQ==", "objectJSON": '{"a":1}'}, {"a": 1}),
+        ("up", V4 | {"margin": 6, "batteryLevel": 75, "object": {"a": 1}}, {"margin": 6, "batteryLevel": 75, "a": 1}),
+        ("up", V4 | {"location": {"latitude": 2}, "fPort": 1, "object": {"a": 1}}, {"a": 1}),
         ("status", V4 | {"margin": 6, "batteryLevel": 75}, {"margin": 6, "batteryLevel": 75}),
         ("location", V3 | {"fCnt": 1, "location": {"latitude": 2, "source": "GPS"}}, {"latitude": 2}),
         ("join", V4 | {"devAddr": "0189"}, {}),
