@@ -15,7 +15,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,7 @@ from edgewater.errors import StopError
 from .rotation import CertificateRecord
 from .settings import TOKEN_LIFE_MAX_S
 
-__all__ = ["DATABASE", "CaDatabase"]
+__all__ = ["DATABASE", "CaDatabase", "read_machine_names"]
 
 DATABASE = "authority.sqlite"
 BUSY_TIMEOUT_S = 10.0
@@ -48,6 +48,17 @@ _CERTIFICATE_COLUMNS = "name, serial, authority, learned, from_s, until_s, revok
 _IS_DEVICE = "instr(name, ':') = 0"
 _NEWEST_KEY = "SELECT key FROM certificates AS other WHERE other.name = {} GROUP BY key ORDER BY min(id) DESC LIMIT 1"
 """Keys are ordered by their first certificate, so that a replaced machine does not become the newest by renewing."""
+
+
+def read_machine_names(path: Path) -> frozenset[str]:
+    """Return the devices with a certificate that is not revoked, and the agent of `up`.
+
+    Raise sqlite3.Error on failure. The broker's event loop calls this, so it does not wait for a writer.
+    """
+    sql = f"""SELECT name FROM certificates WHERE {_IS_DEVICE} AND revoked_s IS NULL
+        UNION SELECT value FROM settings WHERE name = 'own_device' AND value != ''"""  # noqa: S608 - a constant
+    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=0)) as connection:
+        return frozenset(name for (name,) in connection.execute(sql))
 
 
 class CaDatabase:

@@ -14,11 +14,12 @@ from edgewater.errors import RejectError
 
 from .acl import AclRule, Action
 
-__all__ = ["check_sensor_name", "describe_allowed_topics", "is_routine_denial", "sensor_rules"]
+__all__ = ["LEVELS_BEFORE_LOGIN", "check_sensor_name", "describe_allowed_topics", "is_routine_denial", "sensor_rules"]
 
 _EDGEWATER_LEVEL = "edgewater"
 _READ_WRITE_FILTERS = ("{}/#", "shellies/{}/#", "sensors/{}/#")
 _WRITE_FILTERS = ("tele/{}/#", "stat/{}/#")
+LEVELS_BEFORE_LOGIN = frozenset(text.partition("/")[0] for text in (*_READ_WRITE_FILTERS[1:], *_WRITE_FILTERS))
 _READ_FILTERS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
 """The last two filters are broadcasts to all devices of one brand."""
 _DISCOVERY_PREFIXES = ("esphome/discover", "homeassistant/", "shellies/announce", "tasmota/")

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.dead_letters.replay import ReplayOutcome
     from stream_jobs.jobs.job import Job
+    from stream_jobs.mappings.enrolled_devices import Enrollment
 
 __all__ = ["add_commands"]
 
@@ -126,15 +127,33 @@ def _replay_messages(
     has_mappings = arguments.config is not None and "mappings" in TomlFile.read(arguments.config).tables
     mappings = load_mappings(arguments.config) if has_mappings else ()
     settings = load_settings(MappingSettings, "mapping", file=arguments.config)
+    enrollment = _read_enrollment(Path(arguments.dir or DIRECTORY))
     lake = Lake(commits)
 
     def create_converter(written: FindWritten) -> DeadLetterConverter:
         tombstones = decode_tombstones(commits.read_position(*TOMBSTONES_POSITION).state)
         return DeadLetterConverter(
-            jobs, mappings, settings.payload_bytes_max, lake.check, written, tombstones, commits.list_positions()
+            jobs,
+            mappings,
+            settings.payload_bytes_max,
+            lake.check,
+            written,
+            tombstones,
+            commits.list_positions(),
+            enrollment,
         )
 
     return replay_dead_letters(lake, letters, create_converter, dry_run=arguments.dry_run)
+
+
+def _read_enrollment(directory: Path) -> Enrollment | None:
+    """Return the enrolled devices of a stack, given its folder or the lake in that folder."""
+    from stream_jobs.mappings.enrolled_devices import EnrollmentFile
+    from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
+
+    if not (directory / JOURNAL_FOLDER).is_dir():
+        directory = directory.resolve().parent
+    return EnrollmentFile(directory / JOURNAL_FOLDER).read()
 
 
 def _rerun_failed_rows(

@@ -34,6 +34,7 @@ from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
+from stream_jobs.mappings.enrolled_devices import Enrollment
 from stream_jobs.mappings.writing.batch_rows import BatchColumns
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
@@ -83,6 +84,7 @@ class DeadLetterConverter:
         written: FindWritten,
         tombstones: Tombstones,
         positions: Positions,
+        enrollment: Enrollment | None,
     ) -> None:
         """Create a converter.
 
@@ -97,6 +99,7 @@ class DeadLetterConverter:
         self._written = written
         self._tombstones = tombstones
         self._positions = positions
+        self._enrollment = enrollment
         self._column_converter = ColumnConverter()
         self._added_batches: set[tuple[str, int, int]] = set()
 
@@ -199,6 +202,7 @@ class DeadLetterConverter:
             payload=letter.payload,
             reason=letter.reason,
             received_us=letter.received_at_us,
+            enrollment=self._enrollment,
         )
         remaining = [
             RejectedRecord(record, reason, None, topic=letter.topic, payload=payload)

@@ -2,7 +2,7 @@
 
 Guarantees: each value of a letter is in the items or in a remaining letter. A whole message is treated as if it had
 just arrived, so what still cannot be stored remains as letters of its own. A letter for a part of a message gives all
-the values that it lists, or none.
+the values that it lists, or none. A letter stays while it has a row that its sender may not write.
 """
 
 from __future__ import annotations
@@ -15,17 +15,22 @@ from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.partial_letters import (
+    DEVICE_PATH_PREFIX,
     PARTIAL_REASON_PREFIX,
+    REFUSED_REASON_PREFIX,
     decode_partial_payload,
     describe_left_out,
     encode_partial_payload,
 )
 from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.enrolled_devices import Enrollment
 from stream_jobs.mappings.formats.line_protocol import find_line_precision
 
 __all__ = ["DecodedLetter", "RemainingLetter", "decode_letter"]
 
-_REASON_PATTERN = re.compile(rf"(?P<partial>{PARTIAL_REASON_PREFIX})?mapping (?P<name>\S+): ")
+_REASON_PATTERN = re.compile(
+    rf"(?:(?P<partial>{PARTIAL_REASON_PREFIX})|(?P<refused>{REFUSED_REASON_PREFIX}))?mapping (?P<name>\S+): "
+)
 """Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
@@ -41,7 +46,14 @@ class DecodedLetter(NamedTuple):
 
 
 def decode_letter(
-    mappings: Sequence[Mapping], payload_bytes_max: int, *, topic: str, payload: bytes, reason: str, received_us: int
+    mappings: Sequence[Mapping],
+    payload_bytes_max: int,
+    *,
+    topic: str,
+    payload: bytes,
+    reason: str,
+    received_us: int,
+    enrollment: Enrollment | None,
 ) -> DecodedLetter:
     """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is."""
     match = _REASON_PATTERN.match(reason)
@@ -51,9 +63,16 @@ def decode_letter(
     if mapping is None:
         raise RejectError(f"mapping {match['name']} rejected it; name the file that has it with --config")
     precision = find_line_precision(reason[match.end() :])
+
     paths = None
+    devices: set[str] = set()
     if match["partial"]:
         paths, payload = decode_partial_payload(payload)
+        devices = {path.removeprefix(DEVICE_PATH_PREFIX) for path in paths if path.startswith(DEVICE_PATH_PREFIX)}
+    if devices:
+        paths = None
+    if enrollment is None and (devices or match["refused"]):
+        raise RejectError("its sender must be checked against the enrolled devices; name the folder of `up` with --dir")
 
     decoder = MessageDecoder(mapping, payload_bytes_max, paths)
     try:
@@ -61,7 +80,15 @@ def decode_letter(
     except DecodeError as error:
         raise RejectError(f"mapping {mapping.name}: {error}") from None
 
-    if remaining and (paths is not None or not items):
+    if devices:
+        items = [item for item in items if item.device in devices]
+        if missing := devices.difference(item.device for item in items):
+            raise RejectError(f"mapping {mapping.name} now produces no rows of {min(missing)} for it")
+    sender = enrollment.find_sender(topic, received_us) if enrollment and mapping.uses_mqtt else None
+    if sender is not None and (refused := sender.list_refused(item.device for item in items)):
+        raise RejectError(f"mapping {mapping.name}: {sender.describe_refusal(refused[0])}")
+
+    if remaining and (match["partial"] or not items):
         raise RejectError(remaining[0].reason)
     if not items:
         raise RejectError(f"mapping {mapping.name} now produces no rows for it")

@@ -6,6 +6,7 @@ The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on), a K
     mqtt_source/, kafka_source/, http_source/   receive it, and give it to `message_handler.py`
     formats/, vendors/                          parse its payload
     decoding/                                   turns it into rows, by a rule from `definition/`
+    liveness/                                   tells whether it is a sign of life, or ends a device's values
     writing/                                    batches the rows, and appends them to the log
 
 `learning/` proposes mappings, `history/` applies them to files, and `standby/` elects the service that runs each.

@@ -5,7 +5,7 @@ to the log. Problems are reported through the `alarm` callback. It raises a serv
 service's status and has nothing to do with users' alarm rules.
 
 A retained message, a last will and an availability message give rows like any other, but they come from the broker or a
-gateway. They therefore do not count as signs that the device is online.
+gateway. They therefore do not count as signs that the device is online. Nor does an unchanged `last_seen`.
 
 Guarantees: each message is counted. Its values are in the decoded items or in a dead letter, unless the mapping drops
 them. Values that are left out of an otherwise valid message get a dead letter of their own (see
@@ -18,83 +18,39 @@ alert per minute about them. It raises at most one more about values that it lef
 from __future__ import annotations
 
 import operator
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
-from edgewater.status.ingest import MappingEntry
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
 from stream_jobs.mappings.decoding.device_names import advise_on_collision, describe_twins
 from stream_jobs.mappings.decoding.partial_letters import (
+    DEVICE_PATH_PREFIX,
     PARTIAL_REASON_PREFIX,
+    REFUSED_REASON_PREFIX,
     describe_left_out,
     encode_partial_payload,
+    fits_into_letter,
 )
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.service_alerts import DataLoss
 
+from .counters import MappingCounters
+from .decoding.line_decoder import DecodedLines
+from .enrolled_devices import Sender
 from .formats.sparkplug_protobuf import encode_rebirth_request
+from .liveness.activity import LAST_SEEN_FIELD, DeviceActivity, LastSeenTimes
+from .liveness.availability import AVAILABILITY_PAYLOADS, is_availability_topic
+from .liveness.offline_values import OfflineValues
+from .liveness.sent_readings import SentReadings
 
-__all__ = ["DeadLetterEncoder", "DeviceActivity", "MappingCounters", "MappingMessageHandler"]
+__all__ = ["DeadLetterEncoder", "MappingMessageHandler"]
 
 _TIME_ALARM_INTERVAL_S = 3600.0
 _ALARM_INTERVAL_S = 60.0
-_AVAILABILITY_TOPICS = ("/availability", "/LWT", "/lwt", "/will", "/online")
-_AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
-
-
-def _is_availability_topic(topic: str) -> bool:
-    return topic.endswith(_AVAILABILITY_TOPICS) or "DEATH/" in topic  # Sparkplug has NDEATH and DDEATH.
-
-
-@dataclass(slots=True)
-class DeviceActivity:
-    """The number of new rows of each device, and by how much its latest timestamp was ahead of the time of receipt."""
-
-    rows: Counter[str] = field(default_factory=Counter)
-    indirect_rows: Counter[str] = field(default_factory=Counter)
-    """The rows that are no sign of life. They are not included in `rows`."""
-    clock_offsets_us: dict[str, int] = field(default_factory=dict)
-    mapping: str = ""
-    """The name of the mapping that has decoded the rows."""
-
-
-@dataclass
-class MappingCounters:
-    """The counters of one mapping since the process started."""
-
-    messages: int = 0
-    rows: int = 0
-    ignored: int = 0
-    """The number of messages in which nothing is mapped."""
-    dead_letters: int = 0
-    dead_letters_dropped: int = 0
-    """The number of undecodable messages that were discarded because there were more than RATE_MAX per second."""
-    values_left_out: int = 0
-    """The number of invalid values that were left out of otherwise valid messages."""
-    redelivered: int = 0
-    """The number of messages that the broker redelivered and that were recognized as duplicates."""
-    times_of_receipt: int = 0
-    """The number of rows that were stamped with the time of receipt, because their payload had no valid time."""
-    last_message_at: float | None = None
-
-    def to_entry(self, mapping: str) -> MappingEntry:
-        return {
-            "mapping": mapping,
-            "messages": self.messages,
-            "rows": self.rows,
-            "ignored": self.ignored,
-            "dead_letters": self.dead_letters,
-            "dead_letters_dropped": self.dead_letters_dropped,
-            "values_left_out": self.values_left_out,
-            "redelivered": self.redelivered,
-            "times_of_receipt": self.times_of_receipt,
-            "last_message_at": self.last_message_at,
-        }
 
 
 class DeadLetterEncoder:
@@ -108,7 +64,7 @@ class DeadLetterEncoder:
         self._alarms_at_s: dict[str, float] = {}
 
     def encode(
-        self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int, *, is_partial: bool = False
+        self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int, *, prefix: str = ""
     ) -> bytes | None:
         """Return the log record for an undecodable message or a part of one, or None if the limit is exceeded."""
         now_s = self._clock.monotonic_s()
@@ -119,7 +75,6 @@ class DeadLetterEncoder:
                 self._rates[mapping] = TokenBucket()
 
         if self._rates[mapping].try_acquire(now_s):
-            prefix = PARTIAL_REASON_PREFIX if is_partial else ""
             reason = f"{prefix}mapping {mapping}: {reason}"
             return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
         if now_s >= self._alarms_at_s.get(mapping, 0.0):
@@ -144,6 +99,8 @@ class MappingMessageHandler:
         dead_letters: DeadLetterEncoder,
         on_devices_seen: Callable[[DeviceActivity], None],
         predecessor: MappingMessageHandler | None = None,
+        *,
+        sent_readings: SentReadings | None = None,
     ) -> None:
         """`on_devices_seen` is called with the devices that have sent data since its last call."""
         self.mapping = mapping
@@ -158,6 +115,12 @@ class MappingMessageHandler:
         self._dead_letters = dead_letters
         self._on_devices_seen = on_devices_seen
 
+        self._sent_readings = sent_readings or SentReadings(None, alarm)
+        self._offline_values = OfflineValues(self.decoder, self._sent_readings) if mapping.ends_offline else None
+        self._last_seen: LastSeenTimes | None = None
+        if any(rule.time == LAST_SEEN_FIELD for rule in mapping.rules):
+            self._last_seen = LastSeenTimes()
+
         self._activity = DeviceActivity()
         self._reported_messages = self.counts.messages
         self._left_out_alarm_at_s = 0.0
@@ -171,28 +134,50 @@ class MappingMessageHandler:
     def continue_with(self, mapping: Mapping) -> MappingMessageHandler:
         """Return the handler for a new version of the mapping. It shares the counters and Sparkplug's aliases."""
         return MappingMessageHandler(
-            mapping, self._payload_bytes_max, self._clock, self._alarm, self._dead_letters, self._on_devices_seen, self
+            mapping,
+            self._payload_bytes_max,
+            self._clock,
+            self._alarm,
+            self._dead_letters,
+            self._on_devices_seen,
+            self,
+            sent_readings=self._sent_readings,
         )
 
     def handle(
-        self, topic: str, payload: bytes, received_us: int, *, retained: bool = False, erased: Collection[str] = ()
+        self,
+        topic: str,
+        payload: bytes,
+        received_us: int,
+        *,
+        retained: bool = False,
+        erased: Collection[str] = (),
+        sender: Sender | None = None,
     ) -> tuple[list[DecodedItem], list[bytes]]:
         """Return the message's items, and dead letters for what is undecodable. Call `report_activity()` regularly.
 
-        The items of the devices `erased` are left out.
+        The items of the devices `erased` are left out. Those that `sender` may not write become a dead letter.
         """
         self.counts.messages += 1
+        lines = None
         try:
             if self.mapping.format == "influx":
-                items, dead_letters = self._decode_lines(topic, payload, received_us)
+                lines = self.decoder.decode_lines(topic, payload, received_us)
+                items = lines.items
             else:
                 items = self.decoder.decode(topic, payload, received_us)
-                dead_letters = []
-                if items and items[0].left_out:
-                    dead_letters.append(self.keep_left_out(topic, payload, items[0], received_us))
         except DecodeError as error:
-            items = []
-            dead_letters = [self.reject(topic, payload, str(error), received_us)]
+            letter = self.reject(topic, payload, str(error), received_us)
+            return [], [] if letter is None else [letter]
+
+        dead_letters: list[bytes | None] = []
+        if sender is not None and (refused := sender.list_refused([item.device for item in items])):
+            items, letter = self._refuse_devices(sender, refused, payload, items, lines, received_us)
+            dead_letters.append(letter)
+        elif lines is not None:
+            dead_letters = self._keep_bad_lines(topic, lines, received_us)
+        elif items and items[0].left_out:
+            dead_letters.append(self.keep_left_out(topic, payload, items[0], received_us))
 
         if erased and items:
             items = [item for item in items if item.device not in erased]
@@ -201,21 +186,75 @@ class MappingMessageHandler:
 
         if items:
             self.count_items(topic, payload, items, received_us, retained=retained)
-        elif not dead_letters:
+        if self._offline_values is not None and (items or not dead_letters):
+            items += self.end_values(
+                topic, payload, items, received_us, retained=retained, erased=erased, sender=sender
+            )
+        if not items and not dead_letters:
             self.counts.ignored += 1
 
         if not dead_letters:
             return items, []
         return items, [letter for letter in dead_letters if letter is not None]
 
-    def _decode_lines(
-        self, topic: str, payload: bytes, received_us: int
-    ) -> tuple[list[DecodedItem], list[bytes | None]]:
-        decoded = self.decoder.decode_lines(topic, payload, received_us)
+    def _refuse_devices(
+        self,
+        sender: Sender,
+        refused: list[str],
+        payload: bytes,
+        items: list[DecodedItem],
+        lines: DecodedLines | None,
+        received_us: int,
+    ) -> tuple[list[DecodedItem], bytes | None]:
+        """Return the items that are stored all the same, and the dead letter for the others."""
+        for device in refused:
+            self.decoder.device_names.forget(device)
+        refused_devices = set(refused)
+        allowed = [item for item in items if item.device not in refused_devices]
+        paths = [f"{DEVICE_PATH_PREFIX}{device}" for device in refused]
+
+        # A message with further problems is kept whole, because two letters for it could replay one value twice.
+        has_problems = items[0].left_out or (lines is not None and (lines.rejected or lines.incomplete))
+        if allowed and not has_problems and fits_into_letter(paths, payload):
+            prefix = PARTIAL_REASON_PREFIX
+            payload = encode_partial_payload(paths, payload)
+        else:
+            prefix = REFUSED_REASON_PREFIX
+            allowed = []
+
+        reason = sender.describe_refusal(refused[0])
+        letter = self._dead_letters.encode(self.mapping.name, sender.topic, payload, reason, received_us, prefix=prefix)
+        return allowed, self._count_dead_letter(letter)
+
+    def end_values(
+        self,
+        topic: str,
+        payload: bytes,
+        items: list[DecodedItem],
+        received_us: int,
+        *,
+        retained: bool = False,
+        erased: Collection[str] = (),
+        sender: Sender | None = None,
+    ) -> list[DecodedItem]:
+        """Count and return the items that `ends_offline` adds to those of a valid message."""
+        if self._offline_values is None:
+            return []
+
+        ends = []
+        for end in self._offline_values.follow_message(topic, payload, items, received_us, retained=retained):
+            # A message without items has not been checked yet.
+            if end.device not in erased and not (sender is not None and sender.list_refused([end.device])):
+                ends.append(end)
+                self._activity.indirect_rows[end.device] += end.rows
+                self.counts.rows += end.rows
+        return ends
+
+    def _keep_bad_lines(self, topic: str, decoded: DecodedLines, received_us: int) -> list[bytes | None]:
         dead_letters = [self.reject(topic, bad.payload, bad.reason, received_us) for bad in decoded.rejected]
         for line, item, place in decoded.incomplete:
             dead_letters.append(self.keep_left_out(topic, line, item, received_us, place))
-        return decoded.items, dead_letters
+        return dead_letters
 
     def reject(self, topic: str, payload: bytes, reason: str, received_us: int) -> bytes | None:
         """Count an undecodable message. Return its dead letter, or None if there are too many."""
@@ -237,7 +276,7 @@ class MappingMessageHandler:
             encode_partial_payload(item.left_out_paths, payload),
             f"{place}{describe_left_out(item.left_out)}",
             received_us,
-            is_partial=True,
+            prefix=PARTIAL_REASON_PREFIX,
         )
         return self._count_dead_letter(dead_letter)
 
@@ -253,11 +292,16 @@ class MappingMessageHandler:
     ) -> None:
         """Count the rows and devices of a decoded message, and report its problems."""
         counts = self.counts
-        is_live = not (retained or payload in _AVAILABILITY_PAYLOADS or _is_availability_topic(topic))
+        is_direct = not (retained or payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic))
         activity = self._activity
-        rows_by_device = activity.rows if is_live else activity.indirect_rows
+        last_seen = self._last_seen
 
         for item in items:
+            is_live = is_direct
+            if last_seen is not None and not item.time_received:
+                is_live &= last_seen.update(item.device, item.time_us, activity)
+            rows_by_device = activity.rows if is_live else activity.indirect_rows
+
             rows = item.rows
             counts.rows += rows
             rows_by_device[item.device] = rows_by_device.get(item.device, 0) + rows
@@ -287,14 +331,23 @@ class MappingMessageHandler:
             return None
         return topic, encode_rebirth_request(self._clock.time_us())
 
-    def handle_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
+    def handle_array(
+        self, topic: str, payload: bytes, received_us: int, sender: Sender | None = None
+    ) -> UniformItems | None:
         """Decode an array of objects with the same layout. For any other message, return None; call `handle()` then."""
-        if payload[:1] != b"[" or _is_availability_topic(topic):
+        if payload[:1] != b"[" or is_availability_topic(topic) or self._follows_each_item([payload]):
             return None
         items = self.decoder.decode_array(topic, payload, received_us)
-        if items is not None:
-            self._count_uniform(items, 1, [received_us] * len(items.devices))
+        if items is None or (sender is not None and sender.list_refused(items.devices)):
+            return None
+        self._count_uniform(items, 1, [received_us] * len(items.devices))
         return items
+
+    def _follows_each_item(self, payloads: Sequence[bytes]) -> bool:
+        """Return True if `ends_offline` or `last_seen` needs the items one by one."""
+        if self._offline_values is not None:
+            return True
+        return self._last_seen is not None and LAST_SEEN_FIELD.encode() in b"".join(payloads)
 
     def handle_uniform(
         self,
@@ -307,8 +360,10 @@ class MappingMessageHandler:
 
         Return that number, or 0 if their layouts differ. The caller must call `handle()` for the others.
         """
-        if any(map(_is_availability_topic, {*topics})) or not _AVAILABILITY_PAYLOADS.isdisjoint(payloads):
+        if any(map(is_availability_topic, {*topics})) or not AVAILABILITY_PAYLOADS.isdisjoint(payloads):
             return 0  # Only `handle()` counts rows that are no sign of life.
+        if self._follows_each_item(payloads):
+            return 0
 
         items = self.decoder.decode_uniform(topics, payloads, received_us)
         if items is None:
@@ -351,6 +406,7 @@ class MappingMessageHandler:
             self._report_devices()
 
     def _report_devices(self) -> None:
+        self._sent_readings.save()
         self._activity.mapping = self.mapping.name
         self._on_devices_seen(self._activity)
         self._activity = DeviceActivity()

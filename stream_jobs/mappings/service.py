@@ -52,9 +52,11 @@ from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.service_alerts import ServiceAlertLog
 
-from .message_handler import DeviceActivity
+from .enrolled_devices import Enrollment, EnrollmentFile
+from .liveness.activity import DeviceActivity
 from .reloader import MappingReloader
 from .settings import MappingSettings
+from .skipped_messages import SkippedMessages
 from .source_status import describe_sources
 from .sources import MappingSources
 from .standby.ownership import MappingOwnership
@@ -121,6 +123,9 @@ class MappingService:
 
         journal = JournalAccess.from_environment()
         self._erasures = None if journal is None else ErasureNotes(journal.folder)
+        self._enrollment_file = None if journal is None else EnrollmentFile(journal.folder)
+        self._enrollment: Enrollment | None = None
+        self._skipped = SkippedMessages(self._alert)
         self._turn_bytes = 0
 
         self._status = StatusFile(settings.run_dir or None, settings.name)
@@ -217,6 +222,7 @@ class MappingService:
             if handed_over:
                 self._devices.forget_mappings(handed_over if owned else handed_over | {""})
             self._device_files.write(self._clock.time_us(), owned)
+        self._sources.sent_readings.forget_deleted(self._devices.expectations.deleted_us)
 
     def _append_and_acknowledge(self) -> None:
         # Each append costs a sync, so during a backlog the full batches of several turns wait for the next flush.
@@ -254,6 +260,7 @@ class MappingService:
                 )
             session.refused = session.connection.subscription_refused
             session.forget_removed_filters()
+            session.send_keep_alives(now_s)
 
     def _may_use(self, session: BrokerSession) -> bool:
         # Without the log, the service cannot tell whether its partner has returned and has taken the session.
@@ -287,6 +294,8 @@ class MappingService:
         """Give each mapping a turn. Those that find no capacity left go first the next time."""
         if self._erasures is not None:
             self._erasures.reload()
+        if self._enrollment_file is not None:
+            self._enrollment = self._enrollment_file.read()
 
         served_count = 0
         for source in self._sources.turns:
@@ -325,15 +334,26 @@ class MappingService:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
         time_us = arrived_us or self._clock.time_us()
         erased = self._erasures.find_erased_since(arrived_us) if arrived_us and self._erasures else ()
+        sender = self._enrollment.find_sender(message.topic, time_us) if self._enrollment and session.journal else None
+
         handler = session.get_handler(message.topic)
-        array = None if message.retained or erased else handler.handle_array(message.topic, message.payload, time_us)
+        array = None
+        if not (message.retained or erased):
+            array = handler.handle_array(message.topic, message.payload, time_us, sender)
         if array is not None:
             self._collector.add_array(handler.mapping, array, pending)
+            self._skipped.record_stored(message.topic)
             return True
 
+        ignored_before = handler.counts.ignored
         items, dead_letters = handler.handle(
-            message.topic, message.payload, time_us, retained=message.retained, erased=erased
+            message.topic, message.payload, time_us, retained=message.retained, erased=erased, sender=sender
         )
+        if handler.counts.ignored == ignored_before:
+            self._skipped.record_stored(message.topic)
+        elif not (erased and handler.mapping.matches(message.topic)):
+            self._skipped.record_skipped(session, message)
+
         for dead_letter in dead_letters:
             pending.left += 1
             self._log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
@@ -350,12 +370,7 @@ class MappingService:
         time_us = self._clock.time_us()
         with self._devices_lock:
             had_evicted = self._devices.has_evicted
-            for device, rows in activity.rows.items():
-                self._devices.record_batch(device, time_us, rows, 0, mapping)
-            for device, rows in activity.indirect_rows.items():
-                self._devices.record_indirect_rows(device, time_us, rows, mapping)
-            for device, offset_us in activity.clock_offsets_us.items():
-                self._devices.record_clock(device, time_us, offset_us)
+            activity.record_in(self._devices, time_us)
             if self._devices.has_evicted and not had_evicted:
                 self._alert(
                     f"the mappings have had more than {self._settings.devices_max:,} devices, so the silence of some "
@@ -436,6 +451,7 @@ class MappingService:
         status.devices = len(self._devices)
         status.durable_batches += self._durable_batches
         status.durable_rows += self._durable_rows
+        status.unread_topics = self._skipped.report(self._sources.sessions)
 
         dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in status.mappings}
         status.notices = self._dead_letter_watch.update(dead_letters, time.monotonic())

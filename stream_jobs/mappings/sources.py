@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
@@ -28,7 +29,10 @@ from stream_jobs.mappings.writing.collector import BatchCollector
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
-from .message_handler import DeadLetterEncoder, DeviceActivity, MappingCounters, MappingMessageHandler
+from .counters import MappingCounters
+from .liveness.activity import DeviceActivity
+from .liveness.sent_readings import SentReadings
+from .message_handler import DeadLetterEncoder, MappingMessageHandler
 from .settings import MappingSettings
 
 if TYPE_CHECKING:
@@ -81,6 +85,8 @@ class MappingSources:
         self._on_devices_seen = on_devices_seen
         self._dead_letters = DeadLetterEncoder(clock, alert)
         self._handlers: dict[str, MappingMessageHandler] = {}
+        sent_path = Path(settings.run_dir, f"{settings.name}.sent-readings") if settings.run_dir else None
+        self.sent_readings = SentReadings(sent_path, alert)
 
         self.sessions_by_mapping: dict[str, list[BrokerSession]] = {}
         self.kafka_by_mapping: dict[str, KafkaMapping] = {}
@@ -237,7 +243,13 @@ class MappingSources:
 
         payload_bytes_max = self._settings.payload_bytes_max
         handler = MappingMessageHandler(
-            mapping, payload_bytes_max, self._clock, self._alert, self._dead_letters, self._on_devices_seen
+            mapping,
+            payload_bytes_max,
+            self._clock,
+            self._alert,
+            self._dead_letters,
+            self._on_devices_seen,
+            sent_readings=self.sent_readings,
         )
         self.all_counters.append(handler.counts)
         return handler
@@ -391,6 +403,7 @@ class MappingSources:
             session.connection.close()
         for source in self.kafka_mappings:
             source.close()
+        self.sent_readings.save_all()
 
 
 def _get_kind(mapping: Mapping) -> str:
@@ -405,7 +418,7 @@ def _has_same_kafka(first: Mapping, second: Mapping) -> bool:
 
 def _has_same_input(first: Mapping, second: Mapping) -> bool:
     is_same_source = (first.mqtt, first.http_token) == (second.mqtt, second.http_token)
-    return is_same_source and _has_same_kafka(first, second) and first.topic == second.topic
+    return is_same_source and _has_same_kafka(first, second) and set(first.topics) == set(second.topics)
 
 
 def _prefer_running(saved: Mapping, predecessor: MappingMessageHandler | None) -> Mapping:

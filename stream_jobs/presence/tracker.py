@@ -307,7 +307,7 @@ class PresenceTracker:
                 continue
             if device.silent_at_us > now_us:
                 self._schedule_silence_check(device, now_us)
-            elif (gateway := get_gateway(device.name)) and not self._was_seen_after(gateway, device.silent_at_us):
+            elif (gateway := get_gateway(device.name)) and not self.was_seen_after(gateway, device.silent_at_us):
                 self._awaited_gateways.add(gateway)
             else:
                 self._silent[device.name] = device
@@ -322,7 +322,7 @@ class PresenceTracker:
             if device.report is None and is_decommissioned(now_us - device.seen_us, device.interval_us):
                 del self._silent[device.name]
 
-    def _was_seen_after(self, name: str, time_us: float) -> bool:
+    def was_seen_after(self, name: str, time_us: float) -> bool:
         return name in self._devices and self._devices[name].seen_us > time_us
 
     def _count_report(self, device: TrackedDevice, sign: int) -> None:

@@ -293,6 +293,14 @@ class MessageDecoder:
             untimed = [*range(len(devices))]
         return UniformItems(devices, times_us, untimed, columns.readings, columns.bytes)
 
+    def find_topic_device(self, topic: str) -> str:
+        """Return the device that the topic alone names, or "" if there is none."""
+        try:
+            route = self._get_route(topic)
+        except RejectError:
+            return ""  # `decode()` reports the reason.
+        return "" if route is None else route.device
+
     def _get_route(self, topic: str) -> TopicRoute | None:
         cached = self._routes.get(topic, ...)  # None is cached too, for a topic that is skipped.
         if cached is not ...:

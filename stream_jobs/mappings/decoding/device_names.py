@@ -52,6 +52,11 @@ class DeviceNames:
             self.collisions[device] = previous_name, source_name
         return device
 
+    def forget(self, device: str) -> None:
+        """Forget who has used the name, so that a sender whose rows were refused collides with nobody."""
+        self._source_names.pop(device, None)
+        self.collisions.pop(device, None)
+
     def _add_device(self, device: str, name: str, source_name: str) -> None:
         if len(self._source_names) >= NAMES_MAX:
             self._source_names.clear()

@@ -7,6 +7,9 @@ Its payload is a line of JSON with the paths of those values (see `LeftOut`), fo
 
 Its reason starts with "part of a message of mapping NAME: ". Earlier releases replay only reasons that start with
 "mapping NAME: ", so they refuse this letter instead of storing the other values again.
+
+If the sender may not write some of the message's devices (see `enrolled_devices.py`), the list has `device=NAME` for
+each of them. If the whole message is kept for that cause, its reason starts with "refused by mapping NAME: ".
 """
 
 from __future__ import annotations
@@ -19,7 +22,9 @@ from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from edgewater.text.plurals import count_of
 
 __all__ = [
+    "DEVICE_PATH_PREFIX",
     "PARTIAL_REASON_PREFIX",
+    "REFUSED_REASON_PREFIX",
     "decode_partial_payload",
     "describe_left_out",
     "encode_partial_payload",
@@ -27,6 +32,8 @@ __all__ = [
 ]
 
 PARTIAL_REASON_PREFIX = "part of a message of "
+REFUSED_REASON_PREFIX = "refused by "
+DEVICE_PATH_PREFIX = "device="
 
 
 def describe_left_out(reasons: Sequence[str]) -> str:

@@ -289,6 +289,8 @@ class HttpSource:
         handler.count_items(write.topic, write.body, items, write.received_us)
         write.has_times_of_receipt |= any(map(_has_time_of_receipt, items))
         self._collector.add_all(handler.mapping, items, write.pending)
+        for end in handler.end_values(write.topic, write.body, items, write.received_us):
+            self._collector.add(handler.mapping, end, write.pending)
 
     def _reject(
         self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str, count: int = 1

@@ -17,13 +17,17 @@ from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import encode_close
 from edgewater.system.clock import ManualClock
+from edgewater_server.mqtt_broker.enrollment_list import EnrollmentList
+from edgewater_server.mqtt_broker.settings import MqttSettings
 from lake.commits import open_commits
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
+from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
 from stream_jobs.mappings.formats.line_protocol import describe_line
 from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
@@ -226,7 +230,9 @@ def _receive(world: World, keys: str, topic: str, payload: bytes) -> Callable[[s
     clock = ManualClock()
     mapping = make_decoder(keys).mapping
     handler = MappingMessageHandler(mapping, 65536, clock, print, DeadLetterEncoder(clock, print), print)
-    world.land(records_of(0, handler.handle(topic, payload, NOW_US)[1]), default_job)
+    enrollment = EnrollmentFile(world.folder / JOURNAL_FOLDER).read()
+    sender = None if enrollment is None else enrollment.find_sender(topic, NOW_US)
+    world.land(records_of(0, handler.handle(topic, payload, NOW_US, sender=sender)[1]), default_job)
 
     def replay(more_keys: str) -> int:
         config = world.folder / "edgewater.toml"
@@ -234,6 +240,35 @@ def _receive(world: World, keys: str, topic: str, payload: bytes) -> Callable[[s
         return world.replay("--all", "--config", config)
 
     return replay
+
+
+def _enroll_sensors(world: World, grants: str = "") -> None:
+    EnrollmentList(world.folder / JOURNAL_FOLDER, MqttSettings(grants=grants)).update(["oak", "boiler"])
+
+
+@pytest.mark.parametrize("payload", [b'{"id": "boiler", "a": 2}', b'[{"id": "oak", "a": 1}, {"id": "boiler", "a": 2}]'])
+def test_rows_for_another_enrolled_device_are_replayed_alone_and_only_with_a_grant(
+    world: World, payload: bytes
+) -> None:
+    _enroll_sensors(world)
+    replay = _receive(world, 'topic = "#"\ndevice = "{field:id}"', "oak/data", payload)
+    assert replay("") == 1
+    (world.folder / JOURNAL_FOLDER / ENROLLMENT_FILE).unlink()
+    assert replay("") == 1
+
+    _enroll_sensors(world, "oak write oak/data")
+    assert replay("") == 0
+    assert [(row["device"], row["value"]) for row in world.rows("readings")] == [("boiler", 2)]
+
+
+def test_letter_with_another_cause_is_not_replayed_under_another_enrolled_device(
+    world: World, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _enroll_sensors(world)
+    replay = _receive(world, 'topic = "#"\ndevice = "{1}"\nscale = { a = 1e200 }', "oak/boiler", b'{"a": 1e200}')
+    assert replay("") == 1
+    assert "the login oak may not write boiler" in "".join(capsys.readouterr())
+    assert world.replay("--all", "--config", world.folder / "edgewater.toml", "--dir", world.folder / "lake") == 1
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from edgewater.protocol.dead_letter_records import RATE_MAX
 from edgewater.status.status_file import read_status
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.message_handler import DeviceActivity
+from stream_jobs.mappings.liveness.activity import DeviceActivity
 from stream_jobs.mappings.service import TURN_BYTES, MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.packets import PacketBuffer

@@ -1,0 +1,1 @@
+"""Tell from third-party messages whether a device is alive, and end the values of one that has gone offline."""

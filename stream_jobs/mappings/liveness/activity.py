@@ -1,0 +1,65 @@
+"""Collect which devices a mapping has heard, and pass that on to the presence tracker. No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from stream_jobs.presence.tracker import PresenceTracker
+
+__all__ = ["LAST_SEEN_FIELD", "DeviceActivity", "LastSeenTimes"]
+
+LAST_SEEN_FIELD = "last_seen"
+_DEVICES_MAX = 131_072
+
+
+@dataclass(slots=True)
+class DeviceActivity:
+    """The number of new rows of each device, and by how much its latest timestamp was ahead of the time of receipt."""
+
+    rows: Counter[str] = field(default_factory=Counter)
+    indirect_rows: Counter[str] = field(default_factory=Counter)
+    """The rows that are no sign of life. They are not included in `rows`."""
+    clock_offsets_us: dict[str, int] = field(default_factory=dict)
+    first_last_seen_us: dict[str, int] = field(default_factory=dict)
+    """The `last_seen` of the devices for which the mapping knows no earlier one, as after a restart."""
+    mapping: str = ""
+    """The name of the mapping that has decoded the rows."""
+
+    def record_in(self, tracker: PresenceTracker, time_us: int) -> None:
+        repeated = {
+            device for device, at_us in self.first_last_seen_us.items() if tracker.was_seen_after(device, at_us)
+        }
+        for device, rows in self.rows.items():
+            if device in repeated:
+                tracker.record_indirect_rows(device, time_us, rows, self.mapping)
+            else:
+                tracker.record_batch(device, time_us, rows, 0, self.mapping)
+
+        for device, rows in self.indirect_rows.items():
+            tracker.record_indirect_rows(device, time_us, rows, self.mapping)
+        for device, offset_us in self.clock_offsets_us.items():
+            if device not in repeated:
+                tracker.record_clock(device, time_us, offset_us)
+
+
+class LastSeenTimes:
+    """Each device's latest `last_seen`, which stays the same when Zigbee2MQTT repeats a cached state."""
+
+    def __init__(self) -> None:
+        self._times_us: dict[str, int] = {}
+
+    def update(self, device: str, last_seen_us: int, activity: DeviceActivity) -> bool:
+        """Return False if the time is unchanged. A device's first time is left for `activity` to judge."""
+        previous_us = self._times_us.get(device)
+        if previous_us == last_seen_us:
+            return False
+
+        if previous_us is None:
+            activity.first_last_seen_us[device] = last_seen_us
+            if len(self._times_us) >= _DEVICES_MAX:
+                self._times_us.clear()
+        else:
+            activity.first_last_seen_us.pop(device, None)
+        self._times_us[device] = last_seen_us
+        return True

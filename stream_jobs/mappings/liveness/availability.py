@@ -1,0 +1,42 @@
+"""Recognize the messages in which a broker or a gateway says whether a device is online. No I/O."""
+
+from __future__ import annotations
+
+from edgewater.errors import DecodeError
+from stream_jobs.mappings.decoding.payloads import parse_payload
+
+__all__ = ["AVAILABILITY_PAYLOADS", "is_availability_topic", "read_online_state"]
+
+AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
+_TOPIC_ENDS = ("/availability", "/LWT", "/lwt", "/will", "/online")
+_PAYLOAD_BYTES_MAX = 4096
+_STATE_FIELDS = ("state", "status", "online", "availability", "value")
+_WORDS = {"online": True, "offline": False}
+_WORDS_AND_FLAGS = {**_WORDS, "true": True, "false": False, "1": True, "0": False, "1.0": True, "0.0": False}
+
+
+def is_availability_topic(topic: str) -> bool:
+    return topic.endswith(_TOPIC_ENDS) or "DEATH/" in topic  # Sparkplug has NDEATH and DDEATH.
+
+
+def read_online_state(topic: str, payload: bytes) -> bool | None:
+    """Return whether the message reports its device as online, or None if it is no such report."""
+    if "/NDEATH/" in topic or "/DDEATH/" in topic:
+        return False
+    if len(payload) > _PAYLOAD_BYTES_MAX:
+        return None
+
+    if topic.endswith(_TOPIC_ENDS):
+        states = _WORDS_AND_FLAGS
+    elif topic.endswith("/status"):
+        states = _WORDS  # A status of 0 often means that all is well.
+    else:
+        return None
+
+    try:
+        value = parse_payload(payload)
+    except DecodeError:
+        return None  # The mapping has a binary format.
+    if isinstance(value, dict):
+        value = next((value[name] for name in _STATE_FIELDS if name in value), None)
+    return states.get(str(value).strip().lower())
