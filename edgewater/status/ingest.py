@@ -246,5 +246,6 @@ class DevicesStatus(Status):
         for entry in self.wrong_clocks[:WARNINGS_MAX]:
             device, offset_s = entry["device"], entry["offset_s"]
             offset = f"{format_duration(abs(offset_s))} {'ahead of' if offset_s > 0 else 'behind'}"
-            text = f"the clock of device {quote_value(device)} is {offset} the server's; check its time and time zone"
+            advice = "check its time, and `timezone` if a mapping reads it"
+            text = f"the clock of device {quote_value(device)} is {offset} the server's; {advice}"
             yield make_warning(part.removesuffix(f"-{self.kind}"), "device", device, text, setting="clock")

@@ -155,7 +155,9 @@ def test_clock_that_stays_far_off_is_a_warning_but_a_backlog_is_not(tmp_path, of
     with closing(MappingSetup(tmp_path, "tasmota")) as mapping:
         for offset_s in offsets_s:
             mapping.receive("tele/plug/SENSOR", {"Time": mapping.clock.time_us() // 10**6 + 60 + offset_s, "t": 1})
-        expected = [f"the clock of device 'plug' {text}; check its time and time zone"] if text else []
+        expected = (
+            [f"the clock of device 'plug' {text}; check its time, and `timezone` if a mapping reads it"] if text else []
+        )
         assert mapping.warnings() == expected
 
 
