@@ -132,7 +132,7 @@ def _run_learn(arguments: argparse.Namespace) -> int:
     if not messages:
         print("no message was received; listen longer with --seconds, or check --topic", file=sys.stderr)
         return 1
-    proposal = propose_mappings(messages)
+    proposal = propose_mappings(messages, arrivals_us=sample.collect_arrivals_us())
     print(proposal.text, end="")
     if arguments.output is not None:
         _write_proposal(arguments.output, proposal.text, arguments.mqtt)

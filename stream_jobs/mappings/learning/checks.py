@@ -137,7 +137,9 @@ def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
                 continue
 
             field = format_path(path, any_index=True) or f"the payload of {trace.sample.topic}"
-            reason = explain_unwanted(path or (trace.sample.topic.rpartition("/")[2],), value)
+            topic_path = (trace.sample.topic.rpartition("/")[2],)
+            is_named_by_topic = not path or (path == ("value",) and is_identifier(topic_path, value))
+            reason = explain_unwanted(topic_path if is_named_by_topic else path, value)
             by_reason[reason or _explain_unused(path)].append(field)
             if reason.startswith("encoded") and _hides_measurements(trace, path, measurements[id(trace.sample)]):
                 encoded.append(field)

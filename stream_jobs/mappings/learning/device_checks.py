@@ -159,7 +159,10 @@ def _check_preset(topics: Sequence[_Topic], names: str, all_topics: Sequence[str
     if any(topic.devices == ["me"] for topic in topics):
         yield Finding("assumed", "all senders on v1/devices/me are one device, because only their logins differ")
     if preset == "esphome" and not any(_confirms_esphome(topic, all_topics) for topic in topics):
-        text = f"{names}, which is a guess: only the shape of the topics suggests ESPHome; is that right?"
+        text = (
+            f"{names}, which is a guess: only the shape of the topics suggests ESPHome; is that right? "
+            "For Home Assistant's Statestream, use the mapping in docs/home-assistant.md"
+        )
         yield Finding("question", text, ({"device": "{-2}"}, {"device": "{-4}-{-2}"}))
 
 
@@ -180,7 +183,7 @@ def _find_preset_rivals(topic: _Topic) -> dict[str, str]:
 
 def _confirms_esphome(topic: _Topic, all_topics: Sequence[str]) -> bool:
     """ESPHome sends plain values, so only its `status` and `debug` topics or a node's name can confirm it."""
-    if rate_level(topic.levels, len(topic.levels) - 4) >= Likeness.NUMBERED:
+    if topic.levels[-1] == "status" or rate_level(topic.levels, len(topic.levels) - 4) >= Likeness.NUMBERED:
         return True
     node_levels = topic.levels[:-3]
     return any("/".join([*node_levels, last]) in all_topics for last in ("status", "debug"))

@@ -44,6 +44,8 @@ class Draft:
     samples: list[Sample]
     findings: list[list[Finding]]
     """The findings for each table."""
+    has_certain_device: bool = False
+    """Whether the device's name follows from a recognized system that has no preset."""
 
 
 class _Family(NamedTuple):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import Any
 
 from stream_jobs.mappings.definition.presets import ESPHOME_COMPONENTS
 from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.vendors.senml import is_senml
 
-__all__ = ["detect_preset"]
+__all__ = ["detect_preset", "list_device_branches"]
 
 
 def _has_fields(value: object, *names: str) -> bool:
@@ -40,6 +41,9 @@ def _detect_shelly(levels: Sequence[str], value: Any) -> str:
         return "/".join([*["+"] * (len(levels) - 2), *levels[-2:]])
     if levels[-2:-1] == ["status"] and re.search(r":\d+$", levels[-1]) and isinstance(value, dict):
         return "/".join(["+"] * (len(levels) - 2) + ["status", "+"])
+    # Of a sleeping or idle device, the broker has only this retained message.
+    if len(levels) == 2 and levels[0].lower().startswith("shelly") and levels[1] == "online":
+        return "+/online"
     return ""
 
 
@@ -121,3 +125,37 @@ def detect_preset(topic: str, values: Sequence[Any]) -> tuple[str, str] | None:
             if topic_filter := detect(levels, value):
                 return name, topic_filter
     return None
+
+
+_DEVICE_DEPTHS = {"shelly1": 2, "rtl_433": 2, "things-network": 4, "chirpstack": 4, "owntracks": 3}
+"""For presets whose senders publish everything below one topic, the number of levels in that topic."""
+_SHELLY_BRANCHES = ("online", "status", "events", "rpc", "command", "announce", "debug")
+
+
+def list_device_branches(preset: str, topic: str) -> list[str]:
+    """Return the topics at and below which the firmware publishes that has sent this recognized topic."""
+    levels = topic.split("/")
+    branches = []
+    if preset in _DEVICE_DEPTHS:
+        branches = [levels[: _DEVICE_DEPTHS[preset]]]
+    elif preset == "tasmota":
+        branches = [[prefix, *levels[1:-1]] for prefix in ("tele", "stat")]
+    elif preset == "victron":
+        branches = [[prefix, levels[1]] for prefix in ("N", "R", "W")]
+    elif preset == "shelly":
+        device = levels[:-1] if levels[-1] == "online" else levels[:-2]
+        branches = [[*device, name] for name in _SHELLY_BRANCHES]
+    elif preset == "esphome":
+        branches = [[*levels[:-3], name] for name in ("status", "debug", *ESPHOME_COMPONENTS)]
+    elif preset == "zigbee2mqtt":
+        branches = [[levels[0], "bridge"], [*levels, "availability"]]
+    elif preset == "ruuvi":
+        branches = [[*levels[:2], "gw_status"]]
+    elif preset == "openmqttgateway":
+        gateway = [*takewhile(lambda level: not level.endswith("toMQTT"), levels)]
+        names = (levels[len(gateway)], "LWT", "version", "commands", "SYStoMQTT", "RLStoMQTT")
+        branches = [[*gateway, name] for name in names]
+    elif preset == "zwave":
+        command_class = [*takewhile(lambda level: not level.startswith("endpoint_"), levels)]
+        branches = [command_class[:-1], [levels[0], "_CLIENTS"], [levels[0], "_EVENTS"], [levels[0], "driver"]]
+    return ["/".join(branch) for branch in branches]

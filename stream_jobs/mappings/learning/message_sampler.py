@@ -14,9 +14,10 @@ from pathlib import Path
 from edgewater.errors import SettingsError, StopError
 from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
 from stream_jobs.mqtt_client.connection import MqttConnection
+from stream_jobs.mqtt_client.packets import Publish
 
-from .inference import SampledMessage
 from .recorded_messages import parse_recording
+from .samples import SampledMessage
 
 __all__ = ["MessageSample", "sample_broker", "sample_file"]
 
@@ -35,14 +36,14 @@ class MessageSample:
     """The newest messages of each topic, and counts of those that did not fit."""
 
     def __init__(self) -> None:
-        self._topics: dict[str, deque[tuple[int, bytes]]] = {}
+        self._topics: dict[str, deque[tuple[int, bytes, int | None]]] = {}
         self._count = 0
         self._bytes = 0
         self.omissions: Counter[str] = Counter()
         """Maps a reason to the number of messages that were not kept for it."""
 
-    def add(self, topic: str, payload: bytes) -> bool:
-        """Store the message or count it in `omissions`. Always return True."""
+    def add(self, topic: str, payload: bytes, arrival_us: int | None = None) -> bool:
+        """Store the message or count it in `omissions`. Only a live one has `arrival_us`. Always return True."""
         if topic.startswith(_OWN_TOPIC_PREFIX):
             self.omissions["on Edgewater's own topics"] += 1
             return True
@@ -62,7 +63,7 @@ class MessageSample:
             self.omissions["before the newest ones of their topic"] += 1
 
         # One byte too many is enough for the message to be reported as too large.
-        messages.append((self._count, payload[: PAYLOAD_BYTES_MAX + 1]))
+        messages.append((self._count, payload[: PAYLOAD_BYTES_MAX + 1], arrival_us))
         self._count += 1
         self._bytes += len(payload)
         return True
@@ -71,9 +72,34 @@ class MessageSample:
         """Return the messages in the order of their arrival."""
         by_arrival = {}
         for topic, messages in self._topics.items():
-            for number, payload in messages:
+            for number, payload, _ in messages:
                 by_arrival[number] = SampledMessage(topic, payload)
         return [by_arrival[number] for number in sorted(by_arrival)]
+
+    def collect_arrivals_us(self) -> dict[SampledMessage, int]:
+        """Map each live message to the time when it first arrived."""
+        arrivals_us: dict[SampledMessage, int] = {}
+        for topic, messages in self._topics.items():
+            for _, payload, arrival_us in messages:
+                if arrival_us is not None:
+                    arrivals_us.setdefault(SampledMessage(topic, payload), arrival_us)
+        return arrivals_us
+
+
+class _SamplingConnection(MqttConnection):
+    """Adds messages to a sample, with their time of arrival unless the broker had retained them."""
+
+    def __init__(self, url: str, topic: str, sample: MessageSample) -> None:
+        super().__init__(url, "", [topic], self._add_message)
+        self._sample = sample
+        self._arrival_us: int | None = None
+
+    def _on_publish_received(self, message: Publish) -> None:
+        self._arrival_us = None if message.retained else time.time_ns() // 1000
+        super()._on_publish_received(message)
+
+    def _add_message(self, topic: str, payload: bytes) -> bool:
+        return self._sample.add(topic, payload, self._arrival_us)
 
 
 def sample_broker(url: str, topic: str, seconds: float, stopped: Callable[[], bool]) -> MessageSample:
@@ -82,7 +108,7 @@ def sample_broker(url: str, topic: str, seconds: float, stopped: Callable[[], bo
     Raise StopError if the subscription never succeeds.
     """
     sample = MessageSample()
-    connection = MqttConnection(url, "", [topic], sample.add)
+    connection = _SamplingConnection(url, topic, sample)
     deadline_s = time.monotonic() + seconds
     try:
         while not stopped() and (now_s := time.monotonic()) < deadline_s:

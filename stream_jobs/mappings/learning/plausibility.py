@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value
 from stream_jobs.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
+from stream_jobs.mappings.definition.presets import PRESETS
 from stream_jobs.mappings.definition.rules import Mapping
 
 from .field_kinds import (
@@ -72,6 +73,9 @@ def check_times(
     mapping: Mapping, traces: Sequence[Trace], rows: Sequence[Sequence[Row]], taken: set[LeafPath], now_us: int
 ) -> list[Finding]:
     """Report times that are far from today, have no zone, or are unused. Other mappings use the times in `taken`."""
+    if _has_time_switched_off(mapping):
+        return []
+
     findings: dict[object, Finding] = {}
     times_us = [row.time_us for sample_rows in rows for row in sample_rows if row.time_us is not None]
     if far_us := [time_us for time_us in times_us if not -_PAST_MAX_US < time_us - now_us < _FUTURE_MAX_US]:
@@ -103,6 +107,13 @@ def check_times(
         which = f"{untimed} of the messages" if times_us else "the messages"
         findings["receipt"] = Finding("assumed", f"{which} have no time, so the time of receipt is used")
     return sorted(findings.values(), key=lambda finding: finding.kind != "assumed")[:_TIME_FINDINGS_MAX]
+
+
+def _has_time_switched_off(mapping: Mapping) -> bool:
+    """Return True if `time = ""` deliberately replaces a preset's time."""
+    if not mapping.preset or any(rule.time for rule in mapping.rules):
+        return False
+    return any(rule.time for rule in PRESETS[mapping.preset].rules(""))
 
 
 def _check_nested_time(trace: Trace) -> Finding | None:

@@ -16,7 +16,7 @@ import msgspec
 from edgewater.errors import SettingsError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-from .inference import SampledMessage
+from .samples import SampledMessage
 
 __all__ = ["parse_hex", "parse_recorded_message", "parse_recording"]
 

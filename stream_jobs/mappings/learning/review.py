@@ -13,7 +13,7 @@ from .checks import check_mappings, explain_unwanted
 from .drafts import Draft
 from .field_kinds import find_unit, is_hardware_id, is_reception
 from .samples import Finding, Keys, Sample, list_some
-from .tables import parse_table
+from .tables import is_written, parse_table
 from .topic_levels import format_levels, is_generic
 from .tracing import Row, Tracer, decode_samples
 
@@ -199,7 +199,8 @@ def _list_working_answers(table: Keys, finding: Finding, samples: Sequence[Sampl
                 continue
 
         outcomes.append(new_rows)
-        answers.append({key: value for key, value in answer.items() if value or table.get(key)})
+        changed = table | answer
+        answers.append({key: value for key, value in answer.items() if is_written(key, changed) or table.get(key)})
         if len(answers) == _ANSWERS_MAX:
             break
     return answers

@@ -5,9 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Literal, NamedTuple
 
+from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import DEPTH_MAX
+from stream_jobs.mappings.formats.parsers import PARSERS
 
-__all__ = ["Finding", "Keys", "LeafPath", "Sample", "format_path", "list_leaves", "list_some"]
+__all__ = [
+    "Finding",
+    "Keys",
+    "LeafPath",
+    "Sample",
+    "SampledMessage",
+    "format_path",
+    "list_leaves",
+    "list_some",
+    "parse_sample",
+]
 
 
 Keys = dict[str, Any]
@@ -15,6 +27,11 @@ Keys = dict[str, Any]
 
 LeafPath = tuple[str | int, ...]
 """The object keys and list indexes that lead to a value."""
+
+
+class SampledMessage(NamedTuple):
+    topic: str
+    payload: bytes
 
 
 class Sample(NamedTuple):
@@ -30,11 +47,21 @@ class Finding(NamedTuple):
     kind: Literal["question", "warning", "assumed", "left out"]
     text: str
     answers: tuple[Keys, ...] = ()
-    """Alternatives, each as the keys to change. An empty value removes its key."""
+    """Alternatives, each as the keys to change. An empty value removes its key, except a preset's `time`."""
     topic: str = ""
     """A topic whose samples show the problem."""
     subject: str = ""
     """What the problem is about. An answer works if no finding with this subject remains."""
+
+
+def parse_sample(message: SampledMessage, payload_format: str) -> Sample:
+    """Return the message with its value. An unreadable one has none, and the checks report it as a dead letter."""
+    try:
+        # A Sparkplug message depends on earlier ones, and its format leaves nothing to guess.
+        value = None if payload_format == "sparkplug" else PARSERS[payload_format](message.payload)
+    except DecodeError:
+        value = None
+    return Sample(*message, value)
 
 
 def list_leaves(value: Any, path: LeafPath = ()) -> Iterator[tuple[LeafPath, Any]]:

@@ -9,7 +9,7 @@ from stream_jobs.mappings.definition.rules import Mapping
 
 from .samples import Keys
 
-__all__ = ["format_comment", "format_key", "format_table", "format_toml_string", "parse_table"]
+__all__ = ["format_comment", "format_key", "format_table", "format_toml_string", "is_written", "parse_table"]
 
 
 def format_toml_string(text: str) -> str:
@@ -40,10 +40,16 @@ def format_key(key: str, value: object) -> str:
     return f"{key} = {format_toml_string(str(value))}"
 
 
+def is_written(key: str, keys: Keys) -> bool:
+    """Return False for an empty key, except for `time = ""`, which switches a preset's time off."""
+    return bool(keys[key]) or (key == "time" and "preset" in keys)
+
+
 def format_table(name: str, keys: Keys) -> str:
     """Return the [[mappings]] table, without the keys that are empty."""
     entries = {"name": name, **keys}
-    return "\n".join(["[[mappings]]", *(format_key(key, value) for key, value in entries.items() if value)])
+    lines = [format_key(key, value) for key, value in entries.items() if is_written(key, entries)]
+    return "\n".join(["[[mappings]]", *lines])
 
 
 def parse_table(keys: Keys) -> Mapping:

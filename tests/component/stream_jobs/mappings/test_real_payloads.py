@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from stream_jobs.mappings.decoding.decode import MessageDecoder
+from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
 from tests.support.required import SHARED_INPUTS, requires
@@ -63,23 +63,34 @@ def wrong(message: dict[str, Any], found: list[tuple[str, str, float, str]]) -> 
     return missing
 
 
+def list_rows(items: list[DecodedItem]) -> list[tuple[str, str, float, str]]:
+    return [
+        (item.device, name, value, dt.datetime.fromtimestamp(item.time_us / 1e6, dt.UTC).isoformat())
+        for item in items
+        for name, value in item.readings.items()
+    ]
+
+
 def test_learned_config_decodes_many_systems_without_overlap() -> None:
     requires("shared-inputs")
     messages = [json.loads(line) for line in (SHARED_INPUTS / "payloads.jsonl").read_text("utf-8").splitlines()]
-    heard = [SampledMessage(message["topic"], message["payload"].encode()) for message in messages]
+    samples = [SampledMessage(message["topic"], message["payload"].encode()) for message in messages]
     decoders = [
-        MessageDecoder(mapping, 65536) for mapping in parse_mappings(Path("m.toml"), propose_mappings(heard).text)
+        MessageDecoder(mapping, 65536) for mapping in parse_mappings(Path("m.toml"), propose_mappings(samples).text)
     ]
+    (tasmota,) = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "t"\npreset = "tasmota"\ntopic = "#"')
+
     problems = {}
-    for number, (message, one) in enumerate(zip(messages, heard, strict=True)):
-        taken = [items for decoder in decoders if (items := decoder.decode(*one, RECEIVED_US))]
-        assert len(taken) <= 1, one.topic
-        found = [
-            (item.device, name, value, dt.datetime.fromtimestamp(item.time_us / 1e6, dt.UTC).isoformat())
-            for items in taken
-            for item in items
-            for name, value in item.readings.items()
-        ]
-        if problem := wrong(message, found):
+    for number, (message, sample) in enumerate(zip(messages, samples, strict=True)):
+        if sample.topic.startswith(("tele/", "stat/")):
+            # The bare preset reads the device's time and RESULT. The learned mapping must use neither.
+            assert not wrong(message, list_rows(MessageDecoder(tasmota, 65536).decode(*sample, RECEIVED_US)))
+            message["time"] = dt.datetime.fromtimestamp(RECEIVED_US / 1e6, dt.UTC).isoformat()
+            if sample.topic.endswith("/RESULT"):
+                message["want"] = []
+
+        decoded = [items for decoder in decoders if (items := decoder.decode(*sample, RECEIVED_US))]
+        assert len(decoded) <= 1, sample.topic
+        if problem := wrong(message, list_rows(decoded[0] if decoded else [])):
             problems[f"{number} {message['system']}"] = problem
     assert not problems

@@ -1,0 +1,32 @@
+"""Test what `mapping learn` samples from a real broker."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from stream_jobs.mappings.learning import message_sampler
+from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.mqtt_client import MqttClient
+
+
+def test_only_live_messages_have_a_time_of_arrival(mosquitto: Mosquitto, monkeypatch: pytest.MonkeyPatch) -> None:
+    sample = message_sampler.MessageSample()
+    monkeypatch.setattr(message_sampler, "MessageSample", lambda: sample)
+    started_us = time.time_ns() // 1000
+
+    with MqttClient(mosquitto.host, mosquitto.port, "devices") as client:
+        client.publish("hut/temperature", b"old", retain=True)
+
+        def publish_until_sampled() -> bool:
+            # The retained message shows that the subscription exists.
+            if len(sample.list_messages()) == 1:
+                client.publish("hut/temperature", b"new", retain=True)
+            return len(sample.list_messages()) > 1
+
+        message_sampler.sample_broker(mosquitto.url, "hut/#", 60, publish_until_sampled)
+
+    ((message, arrival_us),) = sample.collect_arrivals_us().items()
+    assert message.payload == b"new"
+    assert started_us <= arrival_us <= time.time_ns() // 1000
