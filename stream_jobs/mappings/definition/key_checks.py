@@ -5,6 +5,7 @@ Neither is an error, because a settings file that once ran must keep running.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Map
@@ -100,13 +101,16 @@ def describe_doubled_values(mapping: Mapping) -> str:
 
     first, second = _TWIN_TOPICS[mapping.preset]
     device_level = first.split("/").index("+")
-    for topic_filter in mapping.topics:
-        topic = find_common_filter(topic_filter, first)
-        if not topic or mapping.ignores(topic):
+    for first_filter, second_filter in itertools.product(mapping.topics, repeat=2):
+        topic = find_common_filter(first_filter, first)
+        if not topic:
+            continue
+        twin = find_common_filter(second_filter, second.replace("+", topic.split("/")[device_level], 1))
+        if not twin:
             continue
 
-        twin = second.replace("+", topic.split("/")[device_level], 1)
-        if not mapping.ignores(twin) and any(find_common_filter(other, twin) for other in mapping.topics):
+        topic = first.replace("+", twin.split("/")[device_level], 1)  # The second filter may be for fewer devices.
+        if not mapping.ignores(topic) and not mapping.ignores(twin):
             return f"values that come on both {topic} and {twin} are stored twice; add one of them to `ignore_topics`"
     return ""
 

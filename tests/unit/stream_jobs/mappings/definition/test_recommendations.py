@@ -11,6 +11,7 @@ from stream_jobs.mappings.decoding.decode import MessageDecoder
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.definition.recommendations import RECOMMENDATIONS, SHELLY_STATUS_TOPICS
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
+from tests.support.fakes.mapping_service import open_service
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 
@@ -132,7 +133,35 @@ def test_device_template_names_the_same_device_in_longer_and_shorter_topics(temp
         ('preset = "tasmota"\ntopic = ["stat/lamp/RESULT", "stat/pump/POWER"]', 0),
         ('preset = "shelly"\ntopic = ["+/events/rpc", "+/status/+"]', 1),
         ('preset = "shelly"\ntopic = ["a/events/rpc", "b/status/+"]', 0),
+        ('preset = "shelly"\ntopic = ["+/events/rpc", "b/status/+"]', 1),
+        ('preset = "shelly"\ntopic = ["+/events/rpc", "b/status/+"]\nignore_topics = ["b/events/rpc"]', 0),
     ],
 )
 def test_list_with_both_sources_of_a_value_has_a_warning(lines, warning_count):
     assert ["twice" in text for text in make_decoder(lines).mapping.warnings] == [True] * warning_count
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "offline", "reading"),
+    [
+        (
+            "tasmota",
+            ("tele/d/SENSOR", {"ENERGY": {"Power": 9, "Total": 1}}),
+            ("tele/d/LWT", b"Offline"),
+            "ENERGY.Power",
+        ),
+        ("tasmota", ("tele/d/SENSOR", {"ENERGY": {"Power": [9]}}), ("tele/d/LWT", b"Offline"), "ENERGY.Power.0"),
+        ("shelly", ("d/events/rpc", {"params": {"pm1:0": {"apower": 9}}}), ("d/online", False), "pm1:0.apower"),
+        ("shelly1", ("shellies/d/relay/0/power", 9), ("shellies/d/online", False), "relay-0-power"),
+        ("esphome", ("d/sensor/plug_power/state", 9), ("d/status", b"offline"), "plug_power"),
+        ("zigbee", ("zigbee2mqtt/d", {"power": 9, "energy": 1}), ("zigbee2mqtt/d/availability", b"offline"), "power"),
+        ("victron", ("N/p/grid/0/Ac/Power", {"value": 9}), ("N/p/grid/0/Ac/Power", b""), "Ac-Power"),
+    ],
+)
+def test_guides_mapping_ends_the_power_of_a_device_that_goes_offline(tmp_path, name, value, offline, reading):
+    table = GUIDE.partition(f'name = "{name}"\n')[2].partition("\n\n")[0]
+    keys = "\n".join(line for line in table.splitlines() if not line.startswith("mqtt"))
+
+    with open_service(tmp_path, keys) as service:
+        service.send(*value)
+        assert [ended for _, _, ended, text in service.send(*offline) if text == "unavailable"] == [reading]
