@@ -144,7 +144,12 @@ def _select_shelly_topics(system: System) -> tuple[list[str], list[str]]:
             device = topic.rsplit("/", 2)[0]
             senders = notifying if topic.endswith("/events/rpc") else reporting
             senders.add(device)
-        prefixes.add("+/" * device.count("/"))
+        prefixes.add(device[: device.rfind("/") + 1])
+
+    # Wildcards admit further groups of devices, but those of different depths would overlap.
+    depths = {prefix.count("/") for prefix in prefixes}
+    if len(depths) == 1:
+        prefixes = {"+/" * depths.pop()}
 
     if len(reporting) > len(notifying):
         recommended: Sequence[str] = SHELLY_STATUS_TOPICS
@@ -159,8 +164,11 @@ def _select_shelly_topics(system: System) -> tuple[list[str], list[str]]:
     filters = _merge_filters(filters + [f"{device}/{other_source}" for device in exceptions])
     ignored = [f"{device}/{usual_source}" for device in exceptions]
 
-    # Merged filters may be wider than the exceptions.
-    for device in sorted((notifying | reporting).difference(exceptions)):
+    # Merged filters may include the other source of more devices than the exceptions.
+    usual_devices = (notifying | reporting).difference(exceptions)
+    if not exceptions:
+        usual_devices = {f"{prefix}+" for prefix in prefixes}
+    for device in sorted(usual_devices):
         repetitions = f"{device}/{other_source}"
         if any(find_common_filter(topic_filter, repetitions) for topic_filter in filters):
             ignored.append(repetitions)

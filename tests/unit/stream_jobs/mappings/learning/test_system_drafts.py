@@ -107,6 +107,8 @@ def test_similar_topics_of_other_senders_are_inferred_and_stored_once() -> None:
     ("notifying", "reporting"),
     [
         ([], ["fan"]),
+        ([], ["fan", "barn/lamp"]),
+        (["pump", "barn/lamp"], []),
         (["pump"], ["fan"]),
         (["barn/pump"], ["fan"]),
         (["pump"], [f"fan{number}" for number in range(40)]),
