@@ -68,6 +68,7 @@ KINDS = {
     "log/clock.json": Outcome.HARMLESS,
     "log/lock": Outcome.HARMLESS,
     "log/offsets.sqlite": Outcome.REPORTED,
+    "mqtt-journal/enrolled-devices": Outcome.HARMLESS,
     "ports.json": Outcome.REPORTED,
     "run/*": Outcome.HARMLESS,
     "*/*.sqlite-shm": Outcome.HARMLESS,

@@ -27,6 +27,7 @@ MAPPINGS = {
     "other": 'format = "influx"\ndevice = "other-{field:tags.host}"',
     "hook": 'device = "{0}"',
     "named": 'device = "{field:id}"\nignore = ["id", "source"]',
+    "plugs": 'device = "{0}"\nends_offline = ["power"]',
     "lorawan": 'preset = "things-network"\nignore = ["source"]',
 }
 UPLINK = b'{"end_device_ids": {"device_id": "well"}, "uplink_message": {"decoded_payload": {"level": 2}}}'
@@ -301,3 +302,9 @@ def test_token_file_is_reloaded_and_an_invalid_one_closes_only_its_mapping(harne
 
     token_file.write_text(old_token)
     assert (reload_and_call(), harness.http.list_problems()) == ([204, 401, 401], [])
+
+
+def test_offline_request_ends_a_named_reading(harness):
+    harness.call("plugs", b'{"power": 9}', "/heater")
+    harness.call("plugs", b"false", "/heater/online")
+    assert [*harness.rows] == [("heater", "power", 9), ("heater", "online", 0), ("heater", "power", "unavailable")]
