@@ -106,7 +106,7 @@ def describe_doubled_values(mapping: Mapping) -> str:
         if not topic:
             continue
         twin = find_common_filter(second_filter, second.replace("+", topic.split("/")[device_level], 1))
-        if not twin:
+        if not twin or twin.endswith("/online"):  # A filter such as barn/+/online takes no component's status.
             continue
 
         topic = first.replace("+", twin.split("/")[device_level], 1)  # The second filter may be for fewer devices.
