@@ -8,19 +8,19 @@ Limits: only the mappings in the same settings file are known.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from edgewater.errors import RejectError
 from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.notices import Notice
 from edgewater.text.name_patterns import make_matcher
 from lake.devices.selector import Selector
+from stream_jobs.mappings.definition.topic_patterns import NameTemplate
 
 __all__ = ["StatestreamDevices"]
 
 _USUAL_BASES = ("statestream", "homeassistant")
-_PLACEHOLDER = re.compile(r"\{[^{}]*\}")
 
 
 class StatestreamDevices:
@@ -97,7 +97,9 @@ def _is_statestream(levels: list[str], reading: str, bases: tuple[str, ...]) -> 
 
 def _build_pattern(template: str, levels: list[str]) -> str:
     """Return a pattern for the names that a device template gives for the topics of a filter."""
-    for position, level in enumerate(levels):
-        if level not in ("+", "#"):
-            template = template.replace(f"{{{position}}}", level)
-    return "*".join(sanitize_device_name(text) if text.strip(".") else text for text in _PLACEHOLDER.split(template))
+    topic = "/".join(levels).replace("#", "+/+/+")
+    try:
+        name = NameTemplate(template).fill(topic, lambda _path: "+")
+    except RejectError:
+        return "*"  # The template is missing or invalid, so the names are unknown.
+    return "*".join(sanitize_device_name(text) if text.strip(".") else text for text in name.split("+"))

@@ -7,6 +7,7 @@ import pytest
 from edgewater_server.alarms.definition.statestream import StatestreamDevices
 from lake.devices.selector import ALL, parse_selector
 from stream_jobs.mappings.definition.topic_patterns import NameTemplate, to_device_name
+from stream_jobs.mappings.learning.statestream import make_statestream_keys
 
 GUIDE = {"name": "home", "topic": "statestream/+/+/state", "device": "home", "reading": "{1}.{2}"}
 
@@ -22,6 +23,13 @@ def test_device_that_a_statestream_mapping_writes_is_excluded(template, topic) -
         assert device in excluded
         assert "tank" not in excluded
         assert not excluded.notices
+
+
+@pytest.mark.parametrize("is_alone", [True, False])
+def test_mapping_that_learn_proposes_is_recognized(is_alone) -> None:
+    keys = make_statestream_keys("houses/lake", is_alone=is_alone)
+    device = to_device_name(NameTemplate(keys["device"]).fill("houses/lake/sensor/tank_level/state", {}.get))
+    assert device in StatestreamDevices([keys], ALL, "homeassistant")
 
 
 def test_esphome_preset_loses_only_the_device_that_is_a_base_topic() -> None:
