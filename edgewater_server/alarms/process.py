@@ -99,7 +99,7 @@ class _AlarmProcess:
         self._ownership = ownership
         self._status = status
         self._stopping = stopping
-        self._rule_watch = RuleWatch(lake, lambda: rules_file.rules, directory)
+        self._rule_watch = RuleWatch(lake, lambda: rules_file.rules, directory, file=rules_file.file)
         self._fields: dict[str, Any] = {}
         self._failed_s: float | None = None
         self._ownership_problem = ""
