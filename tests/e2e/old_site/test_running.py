@@ -1,6 +1,5 @@
 """`edgewater up` continues the old site: it is healthy, takes new rows, and repeats nothing."""
 
-import json
 from datetime import UTC, datetime
 
 import pytest
@@ -19,10 +18,6 @@ def running(site, tmp_path_factory):
     copy = site.copy_to(tmp_path_factory.mktemp("running") / "project")
     with copy.up():
         yield copy
-
-
-def read_port(site, service):
-    return json.loads((site.data / "ports.json").read_text())[service]
 
 
 def test_status_has_every_job_and_no_problem(running):
@@ -46,19 +41,19 @@ def test_doctor_is_content_knows_the_retention_and_raises_no_alert(running):
 
 
 def test_shards_status_has_nothing_to_move(running):
-    output = running.run("shards", "status", "--bootstrap-servers", f"127.0.0.1:{read_port(running, 'log')}").stdout
+    output = running.run("shards", "status", "--bootstrap-servers", f"127.0.0.1:{running.read_port('log')}").stdout
     assert "4 partitions, 0 shards to be moved" in output
 
 
 def test_cluster_status_has_the_workers_of_the_steps(running):
-    output = running.run("cluster", "status", "--bootstrap-servers", f"127.0.0.1:{read_port(running, 'log')}").stdout
+    output = running.run("cluster", "status", "--bootstrap-servers", f"127.0.0.1:{running.read_port('log')}").stdout
     assert "workers of watch: stable" in output
 
 
 def test_live_row_reaches_jobs_alarms_and_exports_while_the_history_stays(running, site):
     now = datetime.now(UTC)
     payload = format_room_payload(now, 95.0)
-    publish.single(ROOM_TOPIC, payload, qos=1, hostname="127.0.0.1", port=read_port(running, "mqtt"))
+    publish.single(ROOM_TOPIC, payload, qos=1, hostname="127.0.0.1", port=running.read_port("mqtt"))
 
     def read_news(file):
         return running.read_sent(file)[len(site.read_sent(file)) :]

@@ -51,12 +51,15 @@ class OldSite:
         return [json.loads(line) for line in self.run(*arguments, "--json").stdout.splitlines()]
 
     @contextmanager
-    def up(self) -> Iterator[Product]:
-        """Run `edgewater up` on free ports."""
-        with Product(self.folder, "up", edgewater("up", "--mqtt-port", "0", "--http-port", "0")) as product:
+    def up(self, log_name: str = "up") -> Iterator[Product]:
+        """Run `edgewater up` on free ports. Each start needs its own `log_name`."""
+        with Product(self.folder, log_name, edgewater("up", "--mqtt-port", "0", "--http-port", "0")) as product:
             until(lambda: "Ctrl-C ends" in product.tail() or not product.alive, what="the last line of the start")
             assert product.alive, product.tail()
             yield product
+
+    def read_port(self, service: str) -> int:
+        return json.loads((self.data / "ports.json").read_text())[service]
 
     def query(self, sql: str, parameters: list[Any] | None = None) -> list[tuple[Any, ...]]:
         """Return the rows of a query in the site's zone. Times are in UTC, where repeated hours compare properly."""
