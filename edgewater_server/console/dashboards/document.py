@@ -18,6 +18,7 @@ __all__ = [
     "PANELS_MAX",
     "VERSION",
     "AlarmsPanel",
+    "CalendarRange",
     "ChartPanel",
     "Dashboard",
     "GaugePanel",
@@ -27,16 +28,21 @@ __all__ = [
     "TotalPanel",
     "ValuePanel",
     "decode_dashboard",
+    "get_stream",
 ]
 
-VERSION = 5
+VERSION = 6
 PANELS_MAX = 24
 LINES_MAX = 12
+
+CalendarRange = Literal["today", "yesterday", "this_month", "last_month"]
 
 _Name = Annotated[str, Meta(max_length=500)]
 _Reading = Annotated[str, Meta(min_length=1, max_length=500)]
 _SelectorText = Annotated[str, Meta(min_length=1)] | UnsetType
 """It is left out of a document that does not use it, because releases before version 3 refuse the key."""
+_Stream = Annotated[str, Meta(min_length=1, max_length=500)] | UnsetType
+"""The table or view of a job. The panel's readings are then its columns."""
 
 
 class _Panel(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="kind"):
@@ -57,6 +63,8 @@ class ChartPanel(_Panel, frozen=True, tag="chart"):
     readings: Annotated[tuple[_Reading, ...], Meta(min_length=1, max_length=LINES_MAX)]
     device: _Name = ""
     every: Literal["hour", "day", "month"] | UnsetType = UNSET
+    stream: _Stream = UNSET
+    adds_up: bool | UnsetType = UNSET
 
 
 class ValuePanel(_Panel, frozen=True, tag="value"):
@@ -64,6 +72,7 @@ class ValuePanel(_Panel, frozen=True, tag="value"):
 
     reading: _Reading
     device: _Name = ""
+    stream: _Stream = UNSET
 
 
 class GaugePanel(ValuePanel, frozen=True, tag="gauge"):
@@ -82,7 +91,9 @@ class StatePanel(ValuePanel, frozen=True, tag="state"):
 
 
 class TotalPanel(ValuePanel, frozen=True, tag="total"):
-    """The use that a counter has counted in the time range, for each selected device."""
+    """The use that a counter has counted in the time range, or the sum of a job's rows, for each selected device."""
+
+    adds_up: bool | UnsetType = UNSET
 
 
 class SqlPanel(_Panel, frozen=True, tag="sql"):
@@ -102,9 +113,11 @@ Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPane
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3, 4, 5]
+    version: Literal[1, 2, 3, 4, 5, 6]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
+    range: CalendarRange | UnsetType = UNSET
+    """If it is set, the dashboard opens on it and not on `last_s`."""
     device: _Name = ""
     site: _Name = ""
     devices: _SelectorText = UNSET
@@ -137,7 +150,41 @@ def _check_selections(dashboard: Dashboard) -> None:
             raise RejectError(f"this is not a valid dashboard: {error} - at `{place}`") from None
 
 
+def get_stream(panel: Panel) -> str:
+    """Return the table or view of a job whose columns the panel shows, or ""."""
+    if isinstance(panel, ChartPanel | ValuePanel):
+        return panel.stream or ""
+    return ""
+
+
+def _explain_stream_keys(panel: Panel) -> str:
+    """Return why the keys about a job's results do not fit together, or ""."""
+    adds_up = isinstance(panel, ChartPanel | TotalPanel) and panel.adds_up
+    if not get_stream(panel):
+        return "`adds_up` needs a `stream`, which is the table or view of a job" if adds_up else ""
+
+    if isinstance(panel, StatePanel):
+        return "a state cannot show a job's column; use a value"
+    if isinstance(panel, TotalPanel) and not adds_up:
+        return 'a total of a job\'s column needs `"adds_up": true`; show a ratio or a score as a value'
+    if isinstance(panel, ChartPanel) and panel.every and not adds_up:
+        return '`every` sums a job\'s rows, so it needs `"adds_up": true`; leave it out for a ratio or a score'
+    return ""
+
+
+def _normalize_panel(index: int, panel: Panel) -> Panel:
+    """Return the panel as it is stored. Raise RejectError if its keys contradict each other."""
+    if reason := _explain_stream_keys(panel):
+        raise RejectError(f"this is not a valid dashboard: {reason} - at `$.panels[{index}]`")
+    if isinstance(panel, ChartPanel | TotalPanel):
+        # Releases before version 6 refuse the key, even if it is false.
+        return msgspec.structs.replace(panel, adds_up=panel.adds_up or UNSET)
+    return panel
+
+
 def _get_version(dashboard: Dashboard) -> int:
+    if dashboard.range or any(map(get_stream, dashboard.panels)):
+        return 6
     if dashboard.shared:
         return 5
     own_version = 3 if dashboard.devices else 1
@@ -170,4 +217,7 @@ def decode_dashboard(text: bytes | str) -> Dashboard:
         raise RejectError(f"this is not a valid dashboard: {error}") from None
 
     _check_selections(dashboard)
-    return msgspec.structs.replace(dashboard, version=_get_version(dashboard), shared=dashboard.shared or UNSET)
+    panels = tuple(_normalize_panel(index, panel) for index, panel in enumerate(dashboard.panels))
+    return msgspec.structs.replace(
+        dashboard, version=_get_version(dashboard), shared=dashboard.shared or UNSET, panels=panels
+    )
