@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import sync_folder
@@ -62,7 +63,7 @@ def take_retained(run_dir: Path, alert: Callable[[str], None]) -> list[Message]:
         saved_messages = _decode(data)
     except FileNotFoundError:
         return []
-    except (OSError, msgspec.DecodeError) as error:
+    except (OSError, *DECODE_ERRORS) as error:
         alert(f"the retained messages in {path} were not loaded: {error}; check the disk, and publish them again")
         return []
 
