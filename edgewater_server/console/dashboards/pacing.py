@@ -43,7 +43,7 @@ CURRENT_PAUSE_MAX_S = 30.0
 """One slow read, as in a short outage of the store, must not hide new values and alarms for minutes."""
 CHART_PAUSE_MAX_S = 30.0
 _CHART_PAUSE_PER_READING_S = 0.2
-_BUSY = "the console is busy with other dashboards; try again in a moment"
+_BUSY = "the console is busy with other panels; try again in a moment, or choose a shorter time range"
 
 Answer = dict[str, Any]
 

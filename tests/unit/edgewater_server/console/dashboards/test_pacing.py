@@ -82,7 +82,7 @@ def test_slow_dashboard_holds_one_slot_and_requests_beyond_the_limits_are_refuse
         await displays.request("quick", "quick", 0.0)
         slow += [displays.request(name, name) for name in ("second", "third")]
         await displays.wait_for_starts(3)
-        with pytest.raises(RetryError, match="busy"):
+        with pytest.raises(RetryError, match="busy with other panels"):
             await displays.request("fourth", "fourth", 0.0)
         assert sorted(displays.started) == ["day", "quick", "second"]
         displays.release.set()
