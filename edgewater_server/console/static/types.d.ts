@@ -285,16 +285,25 @@ declare namespace Api {
     devices?: string;
     readings?: string[];
     reading?: string;
+    stream?: string;
+    adds_up?: boolean;
     every?: string;
     min?: number | null;
     max?: number | null;
     sql?: string;
     show?: SqlView;
   }
+  interface JobTable {
+    stream: string;
+    job: string;
+    columns: string[];
+    text_columns: string[];
+  }
   interface Dashboard {
     version: number;
     name: string;
     last_s: number;
+    range?: string;
     device: string;
     site: string;
     devices?: string;
@@ -330,6 +339,7 @@ declare namespace Api {
     is_mixed: boolean;
   }
   interface CurrentValue extends Reading, LatestValue {
+    first_at?: number;
     state: "" | "ok" | "low" | "high";
     alarm?: { rule: string | null; severity: string | null; is_other: boolean };
     timeline?: StateBucket[];
@@ -359,6 +369,8 @@ declare namespace Api {
     since: number | null;
   }
   interface Computed extends Grid {
+    is_job_result?: boolean;
+    delays?: Delay[];
     at: number;
     refresh_s: number;
   }

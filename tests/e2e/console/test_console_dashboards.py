@@ -281,7 +281,7 @@ def test_list_imports_an_exported_file_duplicates_and_deletes(
     browser.until("document.querySelectorAll('.boards li').length === 1")
     assert list_texts(browser, ".boards h2") == [f"{MARKUP} (copy)"]
     chooser = browser.ask("Runtime.evaluate", expression="$('#file')")["result"]["objectId"]
-    files = [("a;b", "It is not JSON"), ('{"version": 6}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
+    files = [("a;b", "It is not JSON"), ('{"version": 99}', "upgrade Edgewater"), (json.dumps(exported), "71.5")]
     for number, (content, expected) in enumerate(files):
         (tmp_path / f"{number}.json").write_text(content)
         browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(tmp_path / f"{number}.json")])

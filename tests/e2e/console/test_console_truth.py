@@ -86,15 +86,6 @@ def test_wall_is_live_only_while_services_and_its_own_devices_are_current(browse
     browser.until("$('#freshness').textContent === 'Live' && $('#stale').hidden")
 
 
-def test_delayed_job_counts_only_on_a_dashboard_that_can_show_its_results(browser, stack, monkeypatch):
-    delay = {"text": "job costs is 2 min behind", "since": None, "device": "", "only_results": True}
-    monkeypatch.setattr("edgewater_server.console.monitoring.status_poller.list_delays", lambda *_: [delay])
-    stack.write()
-    for panel, expected in (({"kind": "sql", "sql": "SELECT 1"}, "Not live"), (value_panel("a"), "Live")):
-        open_dashboard(browser, stack, create(stack, panel) + "&wall", WALL)
-        wait_for_text(browser, "#freshness", expected)
-
-
 def test_old_value_shows_its_age_on_every_page_and_a_backlog_explains_it(browser, stack):
     write_points(stack.directory, "barn", "temperature", [(time.time() - 3 * 3600 - age, 7.5) for age in (60, 0)])
     stack.devices = [stack.device(name, backlog_batches=500, reported_at=time.time()) for name in ("barn", "oven")]

@@ -72,7 +72,7 @@ function SignedIn({ user }) {
   return html`
     <section id="out">
       ${problem ? html`<p class="notice bad" role="alert">${problem}</p>` : html`<p>You are ${rights}.</p>`}
-      <div class="bar"><a class="button" href="./">Overview</a><${Button} onClick=${signOut}>Sign out<//></div>
+      <div class="bar"><a class="button" href="index.html">Overview</a><${Button} onClick=${signOut}>Sign out<//></div>
     </section>
   `;
 }

@@ -1,5 +1,7 @@
 // Dashboard documents as plain data.
 
+/** @import { TimeRange } from "./time_range.js" */
+
 export const PANELS_MAX = 24;
 const NAME_CHARACTERS_MAX = 100;
 
@@ -13,6 +15,35 @@ export const SQL_VIEWS = [
   ["bars", "Bars"],
   ["number", "Number"],
 ];
+
+/** @type {Record<string, TimeRange>} By the value of a document's `range`. */
+const SAVED_RANGES = {
+  today: { day: "today" },
+  yesterday: { day: "yesterday" },
+  this_month: { month: "this" },
+  last_month: { month: "last" },
+};
+
+/**
+ * Return the time range on which a dashboard opens.
+ * @param {Api.Dashboard} dashboard
+ * @returns {TimeRange}
+ */
+export function getSavedRange({ range, last_s: lastS }) {
+  return range ? SAVED_RANGES[range] : { last: lastS };
+}
+
+/**
+ * Return the keys of a document that opens on `range`.
+ * @param {TimeRange} range
+ */
+export function toRangeKeys(range) {
+  if ("last" in range) {
+    return { last_s: range.last, range: undefined };
+  }
+  const text = JSON.stringify(range);
+  return { range: Object.keys(SAVED_RANGES).find((name) => JSON.stringify(SAVED_RANGES[name]) === text) };
+}
 
 /** @param {string} name */
 export function nameCopy(name) {
@@ -46,6 +77,7 @@ export function getDefaultSize(kind, show) {
  * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
  * @param {Api.Panel} panel
  */
-export function getDataKey({ kind, readings, reading, device, devices, sql, every }) {
-  return JSON.stringify({ kind, readings, reading, device: device || undefined, devices, sql, every });
+export function getDataKey({ kind, readings, reading, stream, adds_up: addsUp, device, devices, sql, every }) {
+  const source = { readings, reading, stream, adds_up: addsUp };
+  return JSON.stringify({ kind, ...source, device: device || undefined, devices, sql, every });
 }

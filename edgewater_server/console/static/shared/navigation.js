@@ -1,6 +1,6 @@
 // The links to the pages: a side bar, or on a phone a bar at the bottom.
 
-import { canOpen } from "./audience.js";
+import { canOpen, isLimited } from "./audience.js";
 import { Button, handleValue } from "./controls.js";
 import { useNow } from "./hooks.js";
 import { formatFixed } from "./numbers.js";
@@ -14,7 +14,8 @@ import { formatSecond, zone } from "./time.js";
 
 /** @type {Link[]} */
 const ALL_LINKS = [
-  { title: "Overview", href: "./", pages: ["index"] },
+  // The bare address takes a limited viewer to their dashboard.
+  { title: "Overview", href: isLimited ? "index.html" : "./", pages: ["index"] },
   { title: "Devices", href: "devices.html", pages: ["devices", "device"] },
   { title: "Alarms", href: "alarms.html", pages: ["alarms"] },
   { title: "Dashboards", href: "dashboards.html", pages: ["dashboards", "dashboard"] },

@@ -144,9 +144,9 @@ function RangeMenu({ options, range, onDates }) {
  * @param {object} props
  * @param {TimeRange} props.range
  * @param {number} [props.usualLength] A length to offer beside the presets.
- * @param {boolean} [props.hasOnlyLengths] Whether only ranges that end now are offered.
+ * @param {boolean} [props.offersDates] Whether fixed times are offered too, which a dashboard cannot save.
  */
-export function RangePicker({ range, usualLength, hasOnlyLengths = false }) {
+export function RangePicker({ range, usualLength, offersDates = true }) {
   const [isChoosingDates, setChoosingDates] = useState(false);
   const span = resolveNow(range);
   const length = "last" in range ? range.last : undefined;
@@ -161,18 +161,22 @@ export function RangePicker({ range, usualLength, hasOnlyLengths = false }) {
 
   /** @type {NamedRanges} */
   const recent = lengths.map((last) => [{ last }, describeLength(last)]);
-  const lengthChoice = html`<${RangeButtons} id="range" label="Time range" options=${recent} range=${range} />`;
-  if (hasOnlyLengths) {
-    return html`${lengthChoice}<${RangeMenu} options=${recent} range=${range} />`;
+  const openDates = offersDates ? () => setChoosingDates(true) : undefined;
+  const namedRanges = html`
+    <${RangeButtons} id="range" label="Time range" options=${recent} range=${range} />
+    <${RangeButtons} id="days" label="Day or month" options=${CALENDAR_RANGES} range=${range} />
+    <${RangeMenu} options=${[...recent, ...CALENDAR_RANGES]} range=${range} onDates=${openDates} />
+  `;
+  if (!offersDates) {
+    return namedRanges;
   }
+
   const hasLater = length === undefined && span.to < now();
   return html`
-    ${lengthChoice}
-    <${RangeButtons} id="days" label="Day or month" options=${CALENDAR_RANGES} range=${range} />
-    <${RangeMenu} options=${[...recent, ...CALENDAR_RANGES]} range=${range} onDates=${() => setChoosingDates(true)} />
+    ${namedRanges}
     <div class="choice" id="steps" role="group" aria-label="Other times">
       <${GuardedButton} aria-label="Earlier" isPossible=${span.from > 0} onClick=${() => step(-1)}>←<//>
-      <${Button} aria-haspopup="dialog" onClick=${() => setChoosingDates(true)}>Dates…<//>
+      <${Button} aria-haspopup="dialog" onClick=${openDates}>Dates…<//>
       <${GuardedButton} aria-label="Later" isPossible=${hasLater} onClick=${() => step(1)}>→<//>
     </div>
     ${isZoomed() && html`<${Button} id="back" onClick=${() => history.back()}>Zoom out<//>`}

@@ -22,8 +22,8 @@ const PAGES_WITH_RESULTS = ["index", "jobs", "ask"];
  */
 
 export const status = new Store(/** @type {Status} */ ({ overview: null, isOffline: false }));
-/** Whether the page can show a job's results. Only then does a job that is behind make it "Not live". */
-export const showsJobResults = new Store(PAGES_WITH_RESULTS.includes(document.body.dataset.page ?? ""));
+/** Whether a job that is behind makes the whole page "Not live". A dashboard marks only that job's panels. */
+const showsJobResults = PAGES_WITH_RESULTS.includes(document.body.dataset.page ?? "");
 const user = new Store(/** @type {Api.User | null} */ (null));
 
 export async function followStatus() {
@@ -77,11 +77,18 @@ export function listPipelineDelays(overview) {
     return [`The console has not read the state of the services for ${formatDuration(statusAge)}.`];
   }
   return overview.delays
-    .filter((delay) => !delay.device && (showsJobResults.value || !delay.only_results))
-    .map(({ text, since }) => {
-      const duration = since ? ` for ${formatDuration(Math.max(1, Math.round(overview.at - since)))}` : "";
-      return `Data has been delayed${duration}: ${text}.`;
-    });
+    .filter((delay) => !delay.device && (showsJobResults || !delay.only_results))
+    .map((delay) => describeDelay("Data", delay, overview.at));
+}
+
+/**
+ * @param {string} subject
+ * @param {Api.Delay} delay
+ * @param {number} at
+ */
+export function describeDelay(subject, { text, since }, at) {
+  const duration = since ? ` for ${formatDuration(Math.max(1, Math.round(at - since)))}` : "";
+  return `${subject} has been delayed${duration}: ${text}.`;
 }
 
 /**

@@ -11,6 +11,7 @@ import { SearchDialog } from "../../shared/search_dialog.js";
 import { safeText } from "../../shared/text.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, changeUrl, useUrlParams } from "../../shared/url.js";
+import { SharedTables } from "./sharing_choice.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { Suggestion } from "../../shared/search_dialog.js" */
@@ -91,7 +92,7 @@ export function DevicePicker({ id, text, noneText, answer, onChoose }) {
 export function ViewControls({ answer, range, usualLength, isEditing }) {
   return html`
     <div class="bar" id="controls">
-      <${RangePicker} range=${range} usualLength=${usualLength} hasOnlyLengths=${isEditing} />
+      <${RangePicker} range=${range} usualLength=${usualLength} offersDates=${!isEditing} />
       <${DevicePicker}
         id="selection"
         text=${describeSelection(answer)}
@@ -122,12 +123,12 @@ function SharedLink({ name, href }) {
   `;
 }
 
-/** @param {{ id: string, isShared?: boolean, onClose: () => void }} props */
-export function ShareDialog({ id, isShared, onClose }) {
+/** @param {{ id: string, dashboard: Api.Dashboard, onClose: () => void }} props */
+export function ShareDialog({ id, dashboard, onClose }) {
   const { range, selection, showsAll } = useView();
   const params = { id, ...range, ...selection, ...(showsAll && { all: "" }) };
   const exportUrl = buildUrl("api/dashboard-export", { id });
-  const audience = isShared
+  const audience = dashboard.shared
     ? "Each customer sees their own devices."
     : "Customers cannot open them until an editor shares the dashboard, under Edit.";
   const getLink = (more = {}) => new URL(buildUrl("dashboard.html", { ...params, ...more }), location.href).href;
@@ -137,6 +138,7 @@ export function ShareDialog({ id, isShared, onClose }) {
         <h2>Share this dashboard</h2>
         <p class="soft">The links keep the time range and the devices. They do not replace signing in.</p>
         ${!isLimited && html`<p class="soft">${audience}</p>`}
+        ${!isLimited && dashboard.shared && html`<${SharedTables} panels=${dashboard.panels} />`}
         <${SharedLink} name="Link" href=${getLink()} />
         <${SharedLink} name="Link for a wall display" href=${getLink({ wall: "" })} />
         <div class="bar">

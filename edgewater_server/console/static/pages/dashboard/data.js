@@ -2,7 +2,7 @@
 // a slow one holds up no other.
 
 import { get, pause, post, whileLoading } from "../../shared/api.js";
-import { getDataKey, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { getDataKey, getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { settle } from "../../shared/hooks.js";
 import { useLayoutEffect, useState } from "../../shared/preact.js";
 import { resolveNow } from "../../shared/range_picker.js";
@@ -68,7 +68,7 @@ function mergeAnswer(board, answer, viewKey) {
 class Schedule {
   /** @type {number[] | null} */
   #dueAtMs = null;
-  #document = "";
+  #documentAndStart = "";
 
   /** Return the value of the request's parameter `panels`. */
   listDue() {
@@ -76,12 +76,17 @@ class Schedule {
     return due?.join(",") ?? "all";
   }
 
-  /** @param {Api.DashboardData} answer */
-  update({ panels, dashboard }) {
+  /**
+   * @param {Api.DashboardData} answer
+   * @param {View} view
+   */
+  update({ panels, dashboard, from }, view) {
+    // At midnight, no panel may go on showing yesterday as today until its own pause ends.
+    const start = "last" in (view.range ?? getSavedRange(dashboard)) ? null : from;
     // A limited viewer's panels come and go with their devices, also while the revision stays.
-    const text = JSON.stringify(dashboard);
-    const previous = text === this.#document ? this.#dueAtMs : null;
-    this.#document = text;
+    const text = JSON.stringify([dashboard, start]);
+    const previous = text === this.#documentAndStart ? this.#dueAtMs : null;
+    this.#documentAndStart = text;
     this.#dueAtMs = panels.map((result, index) => {
       if (!result) {
         return previous?.[index] ?? 0;
@@ -109,7 +114,7 @@ async function follow(source, view, setBoard, signal) {
       return;
     }
     if (answer) {
-      schedule.update(answer);
+      schedule.update(answer, view);
       setBoard((board) => mergeAnswer(board, answer, JSON.stringify(view)));
       await pause(schedule.isWaitingForServer ? 0 : Math.min(answer.refresh_s, CHECK_INTERVAL_S));
     } else {

@@ -2,7 +2,7 @@
 
 import { submit } from "../../shared/api.js";
 import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/controls.js";
-import { nameCopy, PANELS_MAX } from "../../shared/dashboard_documents.js";
+import { getSavedRange, nameCopy, PANELS_MAX, toRangeKeys } from "../../shared/dashboard_documents.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
@@ -148,12 +148,13 @@ function Refusal({ error, onSaveCopy, onDiscard }) {
  * Return the time range and the selection that will be saved: those of the URL, or else the dashboard's.
  * @param {Api.Dashboard} dashboard
  */
-function useDraftView({ last_s: lastS, device, site, devices }) {
+function useDraftView(dashboard) {
+  const { device, site, devices } = dashboard;
   const { range, selection } = useView();
   const saved = devices ? { devices } : { device, site };
   /** @type {Selection} */
   const chosen = { device: "", site: "", ...(Object.keys(selection).length ? selection : saved) };
-  return { range: { last: range && "last" in range ? range.last : lastS }, selection: chosen };
+  return { range: range && !("from" in range) ? range : getSavedRange(dashboard), selection: chosen };
 }
 
 /** @param {{ original: Original, onFinish: (id: string | undefined) => void }} props */
@@ -172,7 +173,7 @@ export function Editor({ original, onFinish }) {
   const dashboard = {
     ...original.dashboard,
     name: name.trim(),
-    last_s: view.range.last,
+    ...toRangeKeys(view.range),
     ...selection,
     shared: isShared || undefined,
     panels,
@@ -248,7 +249,7 @@ export function Editor({ original, onFinish }) {
       </div>
     </div>
     ${answer && html`<${ViewControls} answer=${answer} range=${view.range} usualLength=${usualLength} isEditing />`}
-    <p class="soft">Select a panel to move or resize it. The time range and the devices are saved too.</p>
+    <p class="soft">Select a panel to move or resize it. The dashboard opens on this time range and these devices.</p>
     <${SharingChoice} dashboard=${dashboard} onChange=${setShared} />
     ${refusal && html`<${Refusal} error=${refusal} onSaveCopy=${saveCopy} onDiscard=${() => finish()} />`}
     <${ErrorNotice} error=${board.error} />

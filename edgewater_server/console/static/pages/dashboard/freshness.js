@@ -5,7 +5,7 @@ import { useBodyClass, useNow } from "../../shared/hooks.js";
 import { formatDuration } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
 import { getShortfall } from "../../shared/range_picker.js";
-import { listDeviceDelays, listPipelineDelays, status } from "../../shared/status.js";
+import { describeDelay, listDeviceDelays, listPipelineDelays, status } from "../../shared/status.js";
 import { useStore } from "../../shared/store.js";
 import { mark, safeText } from "../../shared/text.js";
 import { formatDayAndTime, formatMinute, now, RECENT_S } from "../../shared/time.js";
@@ -16,21 +16,33 @@ import { formatDayAndTime, formatMinute, now, RECENT_S } from "../../shared/time
 const LATE_AFTER_S = 20;
 const LABELS = { well: "Live", warn: "Partly delayed", bad: "Not live" };
 
+/** @param {Api.PanelResult} result */
+function listAges(result) {
+  if ("values" in result) {
+    return result.values.map(({ device, label, at }) => ({ device, label, ageS: result.at - (at ?? result.at) }));
+  }
+  if ("lines" in result) {
+    const held = [...(result.counters ?? []), ...(result.states ?? [])];
+    const lines = [...result.lines, ...held.map((item) => ({ ...item, at: item.last?.at ? [item.last.at] : [] }))];
+    return lines.map(({ device, label, at }) => ({ device, label, ageS: getShortfall(at, result) }));
+  }
+  return [];
+}
+
 /**
  * Return the device and the age of each value and line. The devices of an SQL panel are not known.
  * @param {Board} board
  */
 function listShownValues({ answer, results }) {
   const shown = [...results.values()].flatMap(({ result }) => {
-    if ("values" in result) {
-      return result.values.map(({ device, label, at }) => ({ device, label, ageS: result.at - (at ?? result.at) }));
+    if ("error" in result) {
+      return [];
     }
-    if ("lines" in result) {
-      const held = [...(result.counters ?? []), ...(result.states ?? [])];
-      const lines = [...result.lines, ...held.map((item) => ({ ...item, at: item.last?.at ? [item.last.at] : [] }))];
-      return lines.map(({ device, label, at }) => ({ device, label, ageS: getShortfall(at, result) }));
+    if (result.is_job_result) {
+      // A job's row is dated by its period, such as a day, so its age is no sign of a backlog.
+      return listAges(result).map((item) => ({ ...item, ageS: 0 }));
     }
-    return [];
+    return listAges(result);
   });
   return answer?.device ? [...shown, { device: answer.device, label: answer.label, ageS: 0 }] : shown;
 }
@@ -38,12 +50,27 @@ function listShownValues({ answer, results }) {
 /** @param {Board} board */
 function listSlowPanels({ results }) {
   const ages = [...results.values()].map(({ result }) =>
-    "values" in result || "alarms" in result ? now() - result.at : 0,
+    ("values" in result && !result.is_job_result) || "alarms" in result ? now() - result.at : 0,
   );
   const oldest = Math.max(0, ...ages);
   return oldest > RECENT_S
     ? [`Values and alarms were read ${formatDuration(oldest)} ago, because the console is busy.`]
     : [];
+}
+
+/**
+ * Return the delays of the jobs whose results a panel shows.
+ * @param {Api.PanelResult | undefined} result
+ */
+export function getJobDelays(result) {
+  return result && "delays" in result ? (result.delays ?? []) : [];
+}
+
+/** @param {Board} board */
+function listJobDelays({ results }) {
+  const delays = [...results.values()].flatMap(({ result }) => getJobDelays(result));
+  const byText = new Map(delays.map((delay) => [delay.text, delay]));
+  return [...byText.values()].map((delay) => describeDelay("Some data", delay, now()));
 }
 
 /**
@@ -71,7 +98,11 @@ function useFreshness(board) {
   if (pipelineDelays.length) {
     return { level: "bad", sentences: pipelineDelays };
   }
-  const sentences = [...listSlowPanels(board), ...listDeviceDelays(overview, listShownValues(board))];
+  const sentences = [
+    ...listJobDelays(board),
+    ...listSlowPanels(board),
+    ...listDeviceDelays(overview, listShownValues(board)),
+  ];
   return { level: sentences.length ? "warn" : "well", sentences };
 }
 

@@ -1,14 +1,14 @@
 // A dashboard's page, and its wall display. The URL holds the whole view.
 
 import { Button, ErrorNotice, Warnings } from "../../shared/controls.js";
-import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { useBodyClass, usePageTitle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { NOT_UPDATED, showToast } from "../../shared/messages.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { describeRange, zoomTo } from "../../shared/range_picker.js";
 import { DownloadButton } from "../../shared/readings_download.js";
-import { showsJobResults, useIsEditor, useUser } from "../../shared/status.js";
+import { useIsEditor, useUser } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
@@ -65,7 +65,7 @@ function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
       <${DownloadButton} range=${range} selection=${{ device, site, devices }} label=${describeSelection(answer)} />
       <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
       ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
-      ${isSharing && html`<${ShareDialog} id=${id} isShared=${dashboard.shared} onClose=${() => setSharing(false)} />`}
+      ${isSharing && html`<${ShareDialog} id=${id} dashboard=${dashboard} onClose=${() => setSharing(false)} />`}
     </div>
   `;
 }
@@ -95,8 +95,6 @@ function Viewer({ id, wasEdited, onEdit }) {
   const isWall = useUrlParams().has("wall") && Boolean(answer);
   useBodyClass("wall", isWall);
   usePageTitle(answer?.dashboard.name);
-  const hasQuery = answer?.dashboard.panels.some(({ kind }) => kind === "sql") ?? false;
-  useLayoutEffect(() => showsJobResults.set(hasQuery), [hasQuery]);
 
   if (!answer) {
     const failure = html`
@@ -106,7 +104,7 @@ function Viewer({ id, wasEdited, onEdit }) {
     return html`<h1 id="title">Dashboard</h1>${error && html`<section id="message">${failure}</section>`}`;
   }
   const { dashboard, revision, note } = answer;
-  const range = view.range ?? { last: dashboard.last_s };
+  const range = view.range ?? getSavedRange(dashboard);
   const edit = () => onEdit({ id, revision, dashboard });
   const buttons = isWall
     ? html`<div id="wall-status"><${LeaveWallButton} /><${WallStatus} board=${board} /></div>`

@@ -4,6 +4,7 @@ import { getPanelTitle } from "../../shared/dashboard_documents.js";
 import { html } from "../../shared/preact.js";
 import { Age, mark, safeLines, safeText } from "../../shared/text.js";
 import { isOutside } from "../../shared/value_tiles.js";
+import { getJobDelays } from "./freshness.js";
 import { AlarmsPanel } from "./panels/alarms.js";
 import { Body } from "./panels/body.js";
 import { ChartPanel } from "./panels/chart.js";
@@ -68,6 +69,7 @@ export function Panel({ panel, result, isLoading, answer, onZoom, editing }) {
       <header>
         ${editing?.grip}
         <h2>${safeText(title)}</h2>
+        ${getJobDelays(result).length > 0 && html`<span class="age bad">${mark("bad")}Not live</span>`}
         ${result && "at" in result && html`<${Age} at=${result.at} />`}
       </header>
       <div class="body" inert=${Boolean(editing)}>

@@ -1,15 +1,13 @@
 // The form that adds or edits one panel, with a preview.
 
-import { get } from "../../shared/api.js";
 import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
 import { getDefaultSize, SQL_VIEWS } from "../../shared/dashboard_documents.js";
-import { useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
-import { safeText } from "../../shared/text.js";
 import { DevicePicker } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { Panel } from "./panel.js";
 import { emptyNote } from "./panels/body.js";
+import { ReadingFields } from "./reading_fields.js";
 
 /** @import { Selection, View } from "./data.js" */
 /** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading">>} Fields The fields of all kinds of panels. */
@@ -24,8 +22,6 @@ const KINDS = Object.entries({
   sql: "SQL",
   alarms: "Alarms",
 });
-const BAR_WIDTHS = Object.entries({ "": "Automatic", hour: "Hour", day: "Day", month: "Month" });
-const READINGS_LISTED = 24;
 const READINGS_MAX = 12;
 const FOLLOW_SELECTION = "Follow the dashboard’s selection";
 const MINUTES = "FROM readings_1m\nWHERE minute >= $from AND minute < $to\n  AND device IN $devices";
@@ -48,6 +44,8 @@ function toFields(panel) {
     device = "",
     devices = "",
     reading,
+    stream = "",
+    adds_up: addsUp = false,
     every = "",
     min = null,
     max = null,
@@ -55,7 +53,7 @@ function toFields(panel) {
     show = "table",
   } = panel ?? {};
   const readings = panel?.readings ?? (reading ? [reading] : []);
-  return { kind, title, device, devices, readings, every, min, max, sql, show };
+  return { kind, title, device, devices, readings, stream, adds_up: addsUp, every, min, max, sql, show };
 }
 
 /**
@@ -63,15 +61,20 @@ function toFields(panel) {
  * @param {Api.Panel | undefined} original
  * @returns {Api.Panel}
  */
-function toPanel({ kind, title, device, devices, readings, every, min, max, sql, show }, original) {
+function toPanel(fields, original) {
+  const { kind, title, device, devices, readings, every, min, max, sql, show } = fields;
   const { width, height } = original ?? getDefaultSize(kind, show);
-  const value = { reading: readings[0], device };
+  const stream = fields.stream || undefined;
+  const addsUp = fields.adds_up || undefined;
+  const barWidth = stream && !addsUp ? "" : every;
+
+  const value = { reading: readings[0], device, stream };
   const own = {
-    chart: { readings, device, every: every || undefined },
+    chart: { readings, device, every: barWidth || undefined, stream, adds_up: addsUp },
     value,
     gauge: { ...value, min, max },
     state: value,
-    total: value,
+    total: { ...value, adds_up: addsUp },
     sql: { sql, show },
     alarms: {},
   };
@@ -86,7 +89,7 @@ function quoteWord(word) {
 }
 
 /** @param {Fields} fields */
-function findProblem({ kind, readings, min, max, sql }) {
+function findProblem({ kind, readings, stream, adds_up: addsUp, min, max, sql }) {
   if (kind === "sql") {
     return sql.trim() ? "" : "Write a query.";
   }
@@ -96,21 +99,16 @@ function findProblem({ kind, readings, min, max, sql }) {
   if (kind === "chart" && readings.length > READINGS_MAX) {
     return `A chart can have at most ${READINGS_MAX} readings.`;
   }
-  return kind === "alarms" || readings.length ? "" : "Choose a reading.";
-}
-
-/**
- * @param {string} device A device, or "" for all.
- * @returns {Promise<{ known: string[], isCounter: (name: string) => boolean }>}
- */
-async function loadReadingNames(device) {
-  /** @type {Api.DeviceList} */
-  const { devices } = await get("devices", { q: device, rows: 1000 });
-  const members = devices.filter((item) => !device || item.device === device);
-  const known = [...new Set(members.flatMap(({ readings }) => readings))].sort();
-  const isCounter = (/** @type {string} */ name) =>
-    members.some(({ register }) => register?.[`${name}.kind`] === "counter");
-  return { known, isCounter };
+  if (kind === "state" && stream) {
+    return "A state cannot show a job’s column. Choose Value, or a reading.";
+  }
+  if (kind !== "alarms" && !readings.length) {
+    return stream ? "Choose a column." : "Choose a reading.";
+  }
+  if (kind === "total" && stream && !addsUp) {
+    return "A total needs values that add up. Show a ratio or a score as a Value.";
+  }
+  return "";
 }
 
 /** @param {FieldProps & { answer?: Api.DashboardData }} props */
@@ -122,67 +120,6 @@ function DevicesField({ fields, change, answer }) {
     <${Field} name="Devices">
       <${DevicePicker} text=${text} noneText=${FOLLOW_SELECTION} answer=${answer} onChoose=${choose} />
     <//>
-  `;
-}
-
-/** @param {FieldProps} props */
-function ReadingFields({ fields: { kind, device, readings, every }, change }) {
-  const [typed, setTyped] = useState("");
-  const { data, error } = useRequest(() => loadReadingNames(device), [device]);
-  const known = data?.known ?? [];
-  const text = typed.trim();
-  const isChart = kind === "chart";
-  const chosen = isChart ? readings : readings.slice(0, 1);
-  const matches = known.filter((name) => name.toLowerCase().includes(text.toLowerCase()));
-  const names = [
-    ...new Set([known.includes(text) ? text : "", ...matches.slice(0, READINGS_LISTED), ...chosen, text]),
-  ].filter(Boolean);
-
-  const toggle = (/** @type {string} */ name) => {
-    const toggled = chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name];
-    change({ readings: isChart ? toggled : [name] });
-    setTyped("");
-  };
-  const chooseFirst = (/** @type {KeyboardEvent} */ event) => {
-    if (event.key === "Enter") {
-      event.preventDefault();
-      const first = names.find((name) => !chosen.includes(name));
-      if (text && first) {
-        toggle(first);
-      }
-    }
-  };
-  const chips = names.map(
-    (name) => html`
-      <${Button} key=${name} aria-pressed=${chosen.includes(name)} onClick=${() => toggle(name)}>
-        ${safeText(known.includes(name) || chosen.includes(name) ? name : `Use “${name}”`)}
-      <//>
-    `,
-  );
-  const hasBars = isChart && (Boolean(every) || chosen.some((name) => data?.isCounter(name)));
-  const chooseWidth = (/** @type {string} */ width) => change({ every: width });
-  const widthField = html`
-    <${Field} name="A bar for each">
-      <${Choice} label="Width of a bar" options=${BAR_WIDTHS} chosen=${every} onChoose=${chooseWidth} />
-    <//>
-  `;
-  return html`
-    <${Field} name=${isChart ? "Readings" : "Reading"}>
-      <input
-        aria-label="Find a reading"
-        placeholder="Find a reading, or type its name"
-        maxlength="500"
-        value=${typed}
-        onInput=${handleValue(setTyped)}
-        onKeyDown=${chooseFirst}
-      />
-      <div class="bar chips">
-        ${chips}
-        ${matches.length > READINGS_LISTED && html`<span class="soft">${matches.length - READINGS_LISTED} more</span>`}
-      </div>
-      ${error && html`<p class="bad">The readings could not be listed. ${safeText(error.message)}</p>`}
-    <//>
-    ${hasBars && widthField}
   `;
 }
 
@@ -260,6 +197,7 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
   const change = (/** @type {Partial<Fields>} */ changes) => setFields({ ...fields, ...changes });
   const apply = handleSubmit(() => (findProblem(fields) ? setSubmitted(true) : onApply(toPanel(fields, original))));
   const { kind } = fields;
+  const totalMeaning = fields.stream ? "the sum of the rows" : "what a counter has counted";
   const previewed = { ...fields, sql: previewedSql };
   const preview = findProblem(previewed)
     ? emptyNote(findProblem(previewed))
@@ -279,7 +217,7 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
           <//>
           <${DevicesField} fields=${fields} change=${change} answer=${answer} />
           ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
-          ${kind === "total" && html`<p class="soft">Shows what a counter has counted in the time range.</p>`}
+          ${kind === "total" && html`<p class="soft">Shows ${totalMeaning} in the time range.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
           ${kind !== "alarms" && kind !== "sql" && html`<${ReadingFields} fields=${fields} change=${change} />`}
           ${kind === "gauge" && html`<${ScaleFields} fields=${fields} change=${change} />`}

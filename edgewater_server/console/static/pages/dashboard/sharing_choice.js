@@ -13,6 +13,17 @@ function namePanels(introduction, panels) {
   return titles.length > 0 && html`<p>${introduction}: ${joinWith(", ", titles)}.</p>`;
 }
 
+/**
+ * Rows are filtered by their device, but only the job's author knows what they were computed from.
+ * @param {{ panels: Api.Panel[] }} props
+ */
+export function SharedTables({ panels }) {
+  const tables = [...new Set(panels.flatMap(({ stream }) => stream ?? []))].sort();
+  const names = tables.map((table) => html`<code>${safeText(table)}</code>`);
+  const warning = "A value that is computed from other devices, such as a share of the fleet, reveals their data too.";
+  return names.length > 0 && html`<p>Customers see their devices' rows of ${joinWith(", ", names)}. ${warning}</p>`;
+}
+
 /** @param {{ dashboard: Api.Dashboard, onChange: (isShared: boolean) => void }} props */
 export function SharingChoice({ dashboard: { shared = false, panels }, onChange }) {
   const queries = panels.filter(({ kind }) => kind === "sql");
@@ -20,6 +31,7 @@ export function SharingChoice({ dashboard: { shared = false, panels }, onChange 
   const consequences = html`
     <div class="notice" id="shared-note" role="status">
       <p>Each customer sees it with all their own devices. All of them can read its name and the panels' titles.</p>
+      <${SharedTables} panels=${panels} />
       ${namePanels("They will not see SQL panels", queries)}
       ${namePanels("They will see these panels only if one of the panel's devices is theirs", selective)}
     </div>

@@ -4,13 +4,14 @@ import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
 import { StackCommand } from "../../shared/commands.js";
 import { Warnings } from "../../shared/controls.js";
-import { useRequest } from "../../shared/hooks.js";
+import { settle, useRequest } from "../../shared/hooks.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html } from "../../shared/preact.js";
 import { listPipelineDelays, status } from "../../shared/status.js";
 import { useStore } from "../../shared/store.js";
 import { mark } from "../../shared/text.js";
+import { getDashboardUrl } from "../../shared/url.js";
 import { CurrentValues, useFleetSummary } from "./current_values.js";
 import { Dashboards, FirstSteps, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
 import { Services, Throughput } from "./services.js";
@@ -18,6 +19,7 @@ import { UnreadTopics } from "./unread_topics.js";
 
 const DEVICES_LISTED = 10;
 const REFRESH_S = 10;
+const LANDING_TIMEOUT_S = 10;
 
 /** @param {Api.Overview} overview */
 function isRunning({ state, parts }) {
@@ -178,4 +180,23 @@ function OverviewPage() {
   return html`<${StackOverview} overview=${overview} isOffline=${isOffline} />`;
 }
 
-showPage(OverviewPage, { showsDelays: false });
+/** Return the first dashboard that has a panel for this user. */
+async function findFirstDashboard() {
+  /** @type {{ dashboards: Api.ListedDashboard[] }} */
+  const { dashboards } = await get("dashboards", {}, LANDING_TIMEOUT_S);
+  return dashboards.find(({ panels }) => panels > 0);
+}
+
+/** A customer who asks for no particular page lands on their dashboard, or on the overview if none can be found. */
+async function start() {
+  if (isLimited && location.pathname.endsWith("/")) {
+    const { data: dashboard } = await settle(findFirstDashboard());
+    if (dashboard) {
+      location.replace(getDashboardUrl(dashboard.id));
+      return;
+    }
+  }
+  showPage(OverviewPage, { showsDelays: false });
+}
+
+start();
