@@ -24,7 +24,7 @@ from .counter_input import select_counter_rows
 from .macro_input import CONTEXT_S, Reading, Series, select_counter_columns
 from .periods import Period, Window, format_time, list_windows, query_rows
 
-__all__ = ["choose_bar_width", "query_use"]
+__all__ = ["INTERVALS", "choose_bar_width", "query_use", "round_use"]
 
 BARS_MAX = 800
 BATCH_HOURS_MAX = 2500
@@ -33,7 +33,7 @@ _HOUR_S = 3600
 _DAY_S = 86_400
 _PENDING_MAX_S = _HOUR_S
 """The time since a counter's last reading is no gap for this long, because the next reading will cover it."""
-_INTERVALS = {"5 minutes": "5 minutes", "hour": "1 hour", "day": "1 day", "month": "1 month"}
+INTERVALS = {"5 minutes": "5 minutes", "hour": "1 hour", "day": "1 day", "month": "1 month"}
 _NEAR_S = {"5 minutes": 150, "hour": 900, "day": _HOUR_S, "month": _HOUR_S}
 _SPREAD_SHARE_MAX = 0.02
 """A use is an estimate if more than this share of it was spread over an end that has no reading within _NEAR_S."""
@@ -71,7 +71,7 @@ def query_use(snapshot: InternalSnapshot, series: Series, period: Period, width:
     if not series.readings:
         return {}
 
-    windows = list_windows(snapshot, period, _INTERVALS[width])
+    windows = list_windows(snapshot, period, INTERVALS[width])
     readings_by_rule: dict[CounterRestarts | None, list[Reading]] = defaultdict(list)
     for reading in series.readings:
         readings_by_rule[series.restarts.get(reading)].append(reading)
@@ -81,7 +81,7 @@ def query_use(snapshot: InternalSnapshot, series: Series, period: Period, width:
         batches, until_s = _select_input(snapshot, Series(readings, series.stream), period, windows, restarts)
         rows_by_reading: dict[Reading, list[dict[str, Any]]] = defaultdict(list)
         for numbers in batches:
-            for row in query_rows(snapshot, _build_sql(numbers, period, _INTERVALS[width], restarts)):
+            for row in query_rows(snapshot, _build_sql(numbers, period, INTERVALS[width], restarts)):
                 rows_by_reading[row["device"], row["name"]].append(row)
 
         for reading in readings:
@@ -171,7 +171,7 @@ def _describe_use(
     unknown_s = 0
     for window in windows:
         row = increases.get(window.key, {})
-        use = _round_use(row.get("increase"))
+        use = round_use(row.get("increase"))
         missing_s = max(0, round(min(window.end_s, due_until_s) - window.start_s - row.get("covered_s", 0)))
         quality = _rate_bar(use, missing_s, is_estimate=is_estimate(use, window))
         is_guessed = restarts is None and use is not None and _rests_on_guess(points, window, use)
@@ -180,7 +180,7 @@ def _describe_use(
         )
         unknown_s += missing_s
 
-    total = _round_use(sum(row["increase"] for row in increases.values())) if increases else None
+    total = round_use(sum(row["increase"] for row in increases.values())) if increases else None
     return {
         "every": width,
         "bars": bars,
@@ -225,7 +225,7 @@ def _measure_spread(points: Sequence[_Point], at_s: float, near_s: float) -> flo
     return rise * distance_s / (after_s - before_s)
 
 
-def _round_use(use: float | None) -> float | None:
+def round_use(use: float | None) -> float | None:
     """Remove the noise of subtracting and spreading, so that a count of pieces stays whole."""
     return None if finite_or_none(use) is None else float(f"{use:.10g}")
 
