@@ -143,6 +143,8 @@ class ColumnPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Space-separated numbers that mean "no reading", such as -999."""
     missing_words: tuple[str, ...] = ()
     """Words that mean "no reading", such as MM."""
+    state_words: tuple[str, ...] = ()
+    """Words that are readings here, although they mean "no reading" among numbers, such as none."""
     affixes: tuple[str, ...] = ()
     """Texts to remove before or after a number, such as a currency sign or an unusual unit."""
     decimal: str = "."

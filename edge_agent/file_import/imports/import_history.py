@@ -172,6 +172,10 @@ class _FileHistory:
         last_line = previous.position.line
         if previous.tail_position is not None:
             last_line -= 1  # A half-written line is read again, and replaced if it differs.
+        if not self._store.read_import(previous.import_id).tag:
+            # An older release left out states such as `none`. Its import cannot be corrected, but it can go on.
+            columns = tuple(msgspec.structs.replace(column, state_words=()) for column in plan.columns)
+            plan = msgspec.structs.replace(plan, columns=columns)
         return give_same_readings(self._request.path, previous.plan, plan, last_line)
 
     def _plan_new_import(self, options: FileOptions) -> PlannedImport | Question:

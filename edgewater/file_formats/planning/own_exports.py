@@ -169,7 +169,7 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
     index = {name: position for position, name in enumerate(table.header)}
     is_long = _is_long(table.header)
     names = _value_names(table.header)
-    notes.append("it is an export of Edgewater: names and values are taken as they are")
+    notes.append("its columns have types, so names and values are taken as they are")
     left_out = []
     if origin := [name for name in table.header if is_long and name in _ORIGIN_COLUMNS]:
         left_out.append(f"{', '.join(origin)}: they say how the rows arrived before")

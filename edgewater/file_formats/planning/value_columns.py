@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+import shlex
 from collections import Counter
 from collections.abc import Sequence
 
@@ -14,6 +15,7 @@ from edgewater.file_formats.plan import ColumnPlan
 from edgewater.file_formats.reading.number_formats import (
     AMBIGUOUS_NUMBER,
     MISSING_MARKERS,
+    STATE_WORDS,
     SeparatorEvidence,
     analyze_separators,
     cell_shape,
@@ -226,6 +228,7 @@ class ValueColumnPlanner:
         missing = self._detect_missing_markers(column)
         is_mostly_words = words + profile.other_cells > 0.5 * column.filled and not (is_long and column.numbers)
         texts = (is_mostly_words and not self._numbers_only) or _has_hex_identifiers(column)
+        has_states = (is_mostly_words or (is_long and words > 0)) and not self._numbers_only
         return ColumnPlan(
             name=column.name,
             index=column.index,
@@ -233,9 +236,25 @@ class ValueColumnPlanner:
             decimal=decimal,
             factors=factors,
             missing=missing,
+            state_words=self._find_state_words(column) if has_states else (),
             plain=plain and not profile.other_cells and not missing,
             texts=texts or (len(units) > 1 and not factors),
         )
+
+    def _find_state_words(self, column: ClassifiedColumn) -> tuple[str, ...]:
+        """Return the column's cells such as `none`, and note how to leave them out."""
+        cells = {shape.strip() for shape in column.survey.shapes}
+        words = sorted(
+            cell
+            for cell in cells
+            if cell.lower() in STATE_WORDS and f"{column.name}={cell}" not in self._options.missing
+        )
+        for word in words:
+            option = shlex.quote(f"{column.name}={word}")
+            self._notes.append(
+                f"column {quote_value(column.name)}: {quote_value(word)} taken as a text (--missing {option})"
+            )
+        return tuple(words)
 
     def _detect_missing_markers(self, column: ClassifiedColumn) -> str:
         """Return the numbers that mean "no reading". Raise AmbiguousFileError if they could be real readings."""

@@ -18,6 +18,7 @@ from .arrow_cells import ArrowCells
 __all__ = [
     "AMBIGUOUS_NUMBER",
     "MISSING_MARKERS",
+    "STATE_WORDS",
     "SeparatorEvidence",
     "analyze_separators",
     "cell_shape",
@@ -82,6 +83,8 @@ MISSING_MARKERS = frozenset(
     ]
 )
 """Cells that mean "no reading", in lowercase."""
+STATE_WORDS = frozenset({"none", "nil", "missing"})
+"""The markers that are ordinary words. Among other texts they are states, as when a machine's fault is `none`."""
 AMBIGUOUS_NUMBER = re.compile(r"[+-]?9{1,3}([.,])999")
 """Matches the shape of a number whose one separator could be either a decimal or a thousands separator."""
 _THOUSANDS_SEPARATORS = " '\u00a0\u202f\u2009\u2019"

@@ -68,7 +68,9 @@ def _parse_missing_markers(texts: str) -> frozenset[float]:
 
 
 def _is_missing(text: str, column: ColumnPlan) -> bool:
-    return not text or text.lower() in MISSING_MARKERS or text in column.missing_words
+    if text.lower() in MISSING_MARKERS:
+        return text not in column.state_words
+    return not text or text in column.missing_words
 
 
 def _parse_cell(cell: str, column: ColumnPlan) -> ReadingValue:

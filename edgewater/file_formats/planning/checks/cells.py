@@ -55,7 +55,8 @@ def check_missing_words(evidence: Evidence) -> None:
             continue
         own: Counter[str] = Counter()
         for shape, (cell, _) in survey.examples.items():
-            if cell.strip().lower() in MISSING_MARKERS:
+            is_state = plan is not None and cell.strip() in plan.state_words
+            if cell.strip().lower() in MISSING_MARKERS and not is_state:
                 own[cell.strip()] += survey.shapes[shape]
         marks += own
         numeric_marks = sum(survey.nines[mark] for mark in plan.missing.split()) if plan else 0
