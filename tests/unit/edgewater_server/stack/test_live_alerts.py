@@ -82,3 +82,18 @@ def test_second_problem_of_a_service_is_printed_and_it_recovers_only_with_the_la
     assert update(1, "a is bad", "b is bad") == ["log reports that b is bad"]
     assert update(10, "b is bad") == []
     assert update(20) == ["log has recovered"]
+
+
+def test_devices_that_are_only_counted_get_whole_sentences_and_no_claim_of_recovery() -> None:
+    watch = ConditionWatch()
+
+    def update(silent_count: int, now_s: float) -> list[str]:
+        devices = [{"device": f"d{number}", "seen_at": NOW_S - 99, "silent": True} for number in range(silent_count)]
+        bridge = {"pid": 7, "at": NOW_S}
+        files = {"bridge": bridge, "bridge-devices": bridge | {"known": 32, "silent": silent_count, "devices": devices}}
+        observation = StackObservation("data", NOW_S, parse_statuses(files), dict.fromkeys(files, True), {}, {})
+        return watch.update(observation, build_status_report(observation, None), now_s)
+
+    update(32, 0)
+    assert "27 more devices are silent or have a problem: edgewater devices" in update(32, 10)
+    assert update(5, 20) == ["no other devices are silent or have a problem"]
