@@ -143,7 +143,7 @@ class ConsoleApp:
             *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
             *(
                 Route(path, partial(self._serve_dashboard_request, handler), methods=[method])
-                for method, path, handler in list_dashboard_routes(watch.directory, self._get_local_snapshot)
+                for method, path, handler in list_dashboard_routes(watch, self._get_local_snapshot)
             ),
             Route("/api/import/{id}", self._get_import_progress),
             Route("/api/do/file", self._create_upload, methods=["POST"]),

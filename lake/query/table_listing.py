@@ -68,21 +68,32 @@ def is_view(snapshot: InternalSnapshot, name: str) -> bool:
     return name in _BUILTIN_VIEWS or name in snapshot.saved_queries
 
 
-def list_tables(snapshot: InternalSnapshot, limits: QueryLimits = _NO_LIMITS) -> list[ListedTable]:
-    """Return the snapshot's tables and views, sorted by name. `limits` apply to the binding of views."""
+def list_tables(
+    snapshot: InternalSnapshot,
+    limits: QueryLimits = _NO_LIMITS,
+    *,
+    only: Collection[str] | None = None,
+    is_confined: bool = False,
+) -> list[ListedTable]:
+    """Return the snapshot's tables and views, or `only` some, sorted by name.
+
+    `limits` and `is_confined` apply to the binding of views.
+    """
     stored = {name: snapshot.columns(name) for name in {*snapshot.tables, *BUILTIN_TABLES}}
     schemas = _cache.get_schemas((stored, snapshot.saved_queries, snapshot.catalog, snapshot.wide_columns()))
     # Queries read a job's stored table through a view, even before its first rows are written.
     merged = {entry.name for entry in snapshot.catalog if entry.kind == "stored"}
     tables = []
     for name in sorted({*stored, *merged, *snapshot.saved_queries, *_BUILTIN_VIEWS}):
+        if only is not None and name not in only:
+            continue
         if name in stored and name not in merged:
             tables.append(ListedTable(name, arrow_schema(stored[name]), is_view=False))
             continue
         is_computed = name not in stored and name not in merged
         try:
             if name not in schemas:
-                schemas[name] = _describe(snapshot, name, limits)
+                schemas[name] = _describe(snapshot, name, limits, is_confined=is_confined)
             tables.append(ListedTable(name, schemas[name], is_computed))
         except (QueryCancelledError, QueryTimeoutError):
             raise
@@ -102,7 +113,7 @@ def build_unnamed_views(snapshot: InternalSnapshot, named: Collection[str], limi
     return views
 
 
-def _describe(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> pa.Schema:
+def _describe(snapshot: InternalSnapshot, name: str, limits: QueryLimits, *, is_confined: bool) -> pa.Schema:
     if (remaining_s := limits.remaining_s) == 0:
         raise QueryTimeoutError(f"listing the views took longer than {limits.timeout_s:g} s; try again")
     return snapshot.describe(
@@ -111,4 +122,5 @@ def _describe(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> pa.
         memory_bytes=limits.memory_bytes,
         timezone="UTC",
         cancel=limits.cancel,
+        is_confined=is_confined,
     )

@@ -58,6 +58,7 @@ ROUTES = {
     "GET /api/selection": Audience.LIMITED,
     "GET /api/download": Audience.LIMITED,
     "GET /api/dashboard-export": Audience.VIEWER,
+    "GET /api/job-columns": Audience.VIEWER,
     "GET /api/tracebacks": Audience.VIEWER,
     "GET /api/calls": Audience.VIEWER,
     "GET /api/deployments": Audience.VIEWER,

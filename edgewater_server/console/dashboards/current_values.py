@@ -23,7 +23,7 @@ from lake.query.views.latest_rows import LatestRow, read_latest_rows
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
 
-__all__ = ["LIMITS", "CurrentValues", "query_open_alarms"]
+__all__ = ["LIMITS", "CurrentValues", "describe_closest_alarm", "is_alarm_about", "query_open_alarms"]
 
 LIMITS = QueryLimits(20.0, MEMORY_BYTES)
 _EXPIRED_ROW = LatestRow(value=None, ts=None, received_at=None, unset_clock=None, epoch=None, seq=None, row=None)
@@ -47,6 +47,18 @@ def query_open_alarms(snapshot: InternalSnapshot, visible: frozenset[str] | None
 def _get_reading_name(alarm: dict[str, Any]) -> str:
     """Return the reading that an alarm is about. A stream's column is not the reading of the same name."""
     return "" if alarm.get("stream") else alarm["reading"] or ""
+
+
+def is_alarm_about(alarm: dict[str, Any], name: str, stream: str = "") -> bool:
+    """Return True if the alarm is about the reading `name`, or about that column of `stream`."""
+    return (alarm.get("stream") or "", alarm["reading"]) == (stream, name)
+
+
+def describe_closest_alarm(alarms: Sequence[dict[str, Any]], name: str, stream: str = "") -> dict[str, Any]:
+    """Return a value's own alarm, or else its device's first, with `is_other` if that is about another reading."""
+    closest = min(alarms, key=lambda alarm: not is_alarm_about(alarm, name, stream))
+    is_other = bool(closest["reading"]) and not is_alarm_about(closest, name, stream)
+    return {"rule": closest["rule"], "severity": closest["severity"], "is_other": is_other}
 
 
 def _describe_value(row: LatestRow) -> dict[str, Any]:
@@ -150,7 +162,7 @@ class CurrentValues:
     def _rank(self, device: str, name: str, number: float | None) -> Candidate:
         excess = measure_excess(number, *self._fleet.get_limits(device, name))
         alarms = self._open_alarms.get(device, ())
-        if any(_get_reading_name(alarm) == name for alarm in alarms):
+        if any(is_alarm_about(alarm, name) for alarm in alarms):
             urgency = Urgency.ALARM
         elif excess:
             urgency = Urgency.OUT_OF_LIMITS
@@ -176,10 +188,7 @@ class CurrentValues:
         return value
 
     def describe(self, candidate: Candidate) -> dict[str, Any]:
-        """Return a current value with its unit and limits.
-
-        `alarm` is its own open alarm, or else its device's, with `is_other` if that is about another reading.
-        """
+        """Return a current value with its unit and limits, and the closest open `alarm` of its device."""
         device, name = candidate.device, candidate.name
         row = self._latest.get((device, name), _EXPIRED_ROW)
         reading = self._fleet.describe_reading(device, name)
@@ -189,7 +198,5 @@ class CurrentValues:
             "state": compare_with_limits(row.number, reading["low"], reading["high"]),
         }
         if alarms := self._open_alarms.get(device):
-            closest = min(alarms, key=lambda alarm: _get_reading_name(alarm) != name)
-            is_other = bool(closest["reading"]) and _get_reading_name(closest) != name
-            description["alarm"] = {"rule": closest["rule"], "severity": closest["severity"], "is_other": is_other}
+            description["alarm"] = describe_closest_alarm(alarms, name)
         return description

@@ -29,6 +29,7 @@ __all__ = [
     "ValuePanel",
     "decode_dashboard",
     "get_stream",
+    "runs_user_sql",
 ]
 
 VERSION = 6
@@ -155,6 +156,11 @@ def get_stream(panel: Panel) -> str:
     if isinstance(panel, ChartPanel | ValuePanel):
         return panel.stream or ""
     return ""
+
+
+def runs_user_sql(panel: Panel) -> bool:
+    """Return True for an SQL panel, and for a panel of a job's results, which may be a view."""
+    return isinstance(panel, SqlPanel) or bool(get_stream(panel))
 
 
 def _explain_stream_keys(panel: Panel) -> str:

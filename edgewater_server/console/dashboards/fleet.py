@@ -7,16 +7,23 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from functools import cache
+from functools import cache, cached_property
 from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater_server.console.devices.device_history import parse_limit
 from edgewater_server.console.devices.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
-from lake.devices.reading_settings import CounterRestarts, ReadingKind, get_counter_restarts, get_reading_kind
+from lake.devices.reading_settings import (
+    CounterRestarts,
+    ReadingKind,
+    get_counter_restarts,
+    get_reading_kind,
+    get_reading_setting,
+)
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
+from lake.devices.state_colours import get_state_colours
 from lake.internal_snapshot import InternalSnapshot
 
 from .selection import Selection
@@ -102,16 +109,34 @@ class Fleet:
         return sorted({self._get_values(name).get("site", "") for name in self._devices} - {""})
 
     def get_label(self, device: str) -> str:
-        """Return the device's name in the registry, or else its id."""
+        """Return the device's name in the registry, or else its id. A shared name is followed by the site or the id."""
         if device not in self._registry or not self._is_visible(device):
             return device
-        return self._registry[device].values.get("name", device)
+        return self._namesake_labels.get(device) or self._registry[device].values.get("name", device)
+
+    @cached_property
+    def _namesake_labels(self) -> dict[str, str]:
+        """The labels of devices that share a name. Only visible ones count, so a label reveals no other customer."""
+        names = {device: self._registry[device].values.get("name") for device in self._devices & self._registry.keys()}
+        name_counts = Counter(filter(None, names.values()))
+        namesakes = {
+            device: (name, self._get_values(device).get("site"))
+            for device, name in names.items()
+            if name and name_counts[name] > 1
+        }
+        site_counts = Counter(namesakes.values())
+
+        labels = {}
+        for device, (name, site) in namesakes.items():
+            detail = site if site and site_counts[name, site] == 1 else device
+            labels[device] = f"{name} ({detail})"
+        return labels
 
     def is_retired(self, device: str) -> bool:
         return is_retired(self._get_values(device))
 
-    def get_unit(self, device: str, name: str) -> str:
-        return self._get_values(device).get(f"{name}.unit", "")
+    def get_unit(self, device: str, name: str, stream: str = "") -> str:
+        return get_reading_setting(self._get_values(device), stream, name, "unit")
 
     def get_kind(self, device: str, name: str) -> ReadingKind | None:
         return get_reading_kind(self._get_values(device), "", name)
@@ -119,16 +144,25 @@ class Fleet:
     def get_restarts(self, device: str, name: str) -> CounterRestarts | None:
         return get_counter_restarts(self._get_values(device), "", name)
 
-    def get_limits(self, device: str, name: str) -> tuple[float | None, float | None]:
-        """Return the low and the high limit of a device's reading."""
+    def get_limits(self, device: str, name: str, stream: str = "") -> tuple[float | None, float | None]:
+        """Return the low and the high limit of a device's reading, or of its column in `stream`."""
         values = self._get_values(device)
-        return parse_limit(values.get(f"{name}.low", "")), parse_limit(values.get(f"{name}.high", ""))
+        low = get_reading_setting(values, stream, name, "low")
+        high = get_reading_setting(values, stream, name, "high")
+        return parse_limit(low), parse_limit(high)
 
-    def describe_reading(self, device: str, name: str) -> dict[str, Any]:
-        """Return the device's label, and the unit and limits of one of its readings."""
-        low, high = self.get_limits(device, name)
-        unit = self.get_unit(device, name)
-        return {"device": device, "label": self.get_label(device), "name": name, "unit": unit, "low": low, "high": high}
+    def describe_reading(self, device: str, name: str, stream: str = "") -> dict[str, Any]:
+        """Return the device's label, and the unit and limits of one of its readings or columns."""
+        low, high = self.get_limits(device, name, stream)
+        unit = self.get_unit(device, name, stream)
+        description: dict[str, Any] = {"device": device, "label": self.get_label(device), "name": name}
+        description |= {"unit": unit, "low": low, "high": high}
+
+        if not stream and self.get_kind(device, name) == ReadingKind.STATE:
+            description["is_state"] = True
+        if colours := get_state_colours(self._get_values(device), stream, name):
+            description["colors"] = colours
+        return description
 
 
 class FleetReader:

@@ -14,7 +14,7 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
-from .document import ChartPanel, Panel, SqlPanel, StatePanel, TotalPanel
+from .document import ChartPanel, Panel, StatePanel, TotalPanel, runs_user_sql
 from .errors import describe_panel_error
 from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
@@ -67,7 +67,7 @@ def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> d
     groups = defaultdict[tuple[str, object], list[int]](list)
     for index, panel in enumerate(panels):
         match panel:
-            case SqlPanel():
+            case _ if runs_user_sql(panel):
                 groups["sql", index].append(index)
             case ChartPanel() if counters_and_states.intersection(panel.readings):
                 groups["history", index].append(index)  # It has slower queries of its own.
@@ -83,7 +83,7 @@ def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> d
 def find_chart_of(total: TotalPanel, panels: Sequence[Panel]) -> ChartPanel | None:
     """Return the first chart of the total's reading. The total shares the query of its bars."""
     for panel in panels:
-        if isinstance(panel, ChartPanel) and total.reading in panel.readings:
+        if isinstance(panel, ChartPanel) and not panel.stream and total.reading in panel.readings:
             return panel
     return None
 

@@ -6,13 +6,15 @@ affected. A panel that has no room for all its devices shows the most urgent one
 
 Limits: a chart has LINES_MAX lines of about POINTS_MAX buckets, and the other panels list `View.rows` values or
 ALARMS_MAX alarms. An SQL panel may take SQL_TIMEOUT_S, and all of a dashboard's together SQL_TOTAL_S. Of that,
-SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time of those after them.
+SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time of those after them. A panel of a
+job's results counts as an SQL panel.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
@@ -20,7 +22,9 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater.protocol.streams import MINUTES, READINGS_TEXT
 from edgewater_server.alarms.table import ALARMS, remove_start_time
+from edgewater_server.console.access.middleware import conceal_error
 from edgewater_server.console.devices.device_history import choose_step, explain_expired_range, query_lines, round_range
+from edgewater_server.console.monitoring.delays import Delay
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width
 from edgewater_server.console.reading_kinds.macro_input import CONTEXT_S, Series
@@ -37,14 +41,30 @@ from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.query.expiry_notes import explain_expired
 from lake.query.fixed_interval import FixedInterval
+from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import list_parameters
+from lake.query.views.saved_queries import list_table_names
 
 from .current_values import LIMITS, CurrentValues, query_open_alarms
-from .document import LINES_MAX, AlarmsPanel, ChartPanel, Dashboard, Panel, SqlPanel, StatePanel, TotalPanel, ValuePanel
+from .document import (
+    LINES_MAX,
+    AlarmsPanel,
+    ChartPanel,
+    Dashboard,
+    Panel,
+    SqlPanel,
+    StatePanel,
+    TotalPanel,
+    ValuePanel,
+    get_stream,
+    runs_user_sql,
+)
 from .errors import describe_panel_error
 from .fleet import Fleet
 from .groups import find_chart_of
 from .histories import NUMBER_TABLES, STATE_TABLES, Histories
+from .job_delays import select_delays
+from .job_panels import JobPanelReader, TimeGrid
 from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
@@ -67,12 +87,16 @@ _Reading = tuple[str, str]
 
 
 def query_dashboard(
-    snapshot: InternalSnapshot, fleet: Fleet, dashboard: Dashboard, view: View, now_s: float
+    snapshot: InternalSnapshot,
+    fleet: Fleet,
+    dashboard: Dashboard,
+    view: View,
+    now_s: float,
+    job_delays: Sequence[Delay] = (),
 ) -> dict[str, Any]:
     """Return the range, the selection and the data of each panel. Raise RejectError if the range is invalid."""
-    end_s = now_s if view.end_s is None else view.end_s
-    start, end = round_range(end_s - view.length_s, end_s)
-    reader = _PanelReader(snapshot, fleet, view, (start, end), now_s)
+    start, end = round_range(*view.resolve_range(now_s, snapshot.timezone))
+    reader = _PanelReader(snapshot, fleet, view, (start, end), now_s, job_delays)
     reader.prefetch(dashboard.panels)
     selection = view.selection
     expiry_note = explain_expired_range(snapshot.with_timezone(view.timezone), start)
@@ -98,7 +122,13 @@ class _PanelReader:
     """Computes the panels of one refresh. Call `prefetch()` with all panels first."""
 
     def __init__(
-        self, snapshot: InternalSnapshot, fleet: Fleet, view: View, span: tuple[int, int], now_s: float
+        self,
+        snapshot: InternalSnapshot,
+        fleet: Fleet,
+        view: View,
+        span: tuple[int, int],
+        now_s: float,
+        job_delays: Sequence[Delay],
     ) -> None:
         start, end = span
         self.step = choose_step(end - start, POINTS_MAX)
@@ -107,6 +137,8 @@ class _PanelReader:
         self._fleet = fleet
         self._view = view
         self._start, self._end = start, end
+        self._grid = TimeGrid(start, end, self.step, now_s)
+        self._job_delays = job_delays
         self._period = Period.until_now(start, end, now_s)
         self._histories = Histories(self._snapshot, self._period)
         self._panels: Sequence[Panel] = ()
@@ -120,8 +152,8 @@ class _PanelReader:
     def prefetch(self, panels: Sequence[Panel]) -> None:
         """Run the queries that several panels share."""
         self._panels = panels
-        self._sql_left_s -= SQL_RESERVED_S * sum(isinstance(panel, SqlPanel) for panel in panels)
-        readers = [panel for panel in panels if isinstance(panel, ChartPanel | ValuePanel)]
+        self._sql_left_s -= SQL_RESERVED_S * sum(map(runs_user_sql, panels))
+        readers = [panel for panel in panels if isinstance(panel, ChartPanel | ValuePanel) and not panel.stream]
         need_latest = [panel for panel in readers if self._needs_latest(panel)]
         try:
             self._fetch_latest(need_latest)
@@ -139,6 +171,8 @@ class _PanelReader:
             return {"error": self._errors[panel]}
         try:
             match panel:
+                case ChartPanel() | ValuePanel() if panel.stream:
+                    return self._read_job_result(panel)
                 case ChartPanel():
                     return self._read_chart(panel)
                 case StatePanel():
@@ -316,12 +350,44 @@ class _PanelReader:
                 item["timeline"] = timelines.get(item["device"], [])
         return {**result, "step": step}
 
-    def _read_sql(self, panel: SqlPanel) -> dict[str, Any]:
+    @contextmanager
+    def _spend_sql_time(self, advice: str) -> Iterator[float]:
+        """Provide the seconds that a panel may take, and deduct those that it took from the time of all panels."""
         self._sql_left_s = max(self._sql_left_s, 0) + SQL_RESERVED_S
-        timeout_s = min(SQL_TIMEOUT_S, self._sql_left_s)
         started_s = time.monotonic()
-
         try:
+            yield min(SQL_TIMEOUT_S, self._sql_left_s)
+        except QueryTimeoutError:
+            raise RejectError(
+                f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
+                f"{SQL_TOTAL_S:g} s; {advice}"
+            ) from None
+        finally:
+            self._sql_left_s -= time.monotonic() - started_s - count_lost_s(started_s)
+
+    def _read_job_result(self, panel: ChartPanel | ValuePanel) -> dict[str, Any]:
+        reader = JobPanelReader(self._sql_snapshot, self._fleet, self._view, self._grid, panel)
+        try:
+            with self._spend_sql_time("choose a shorter range, or let the job store its results") as timeout_s:
+                result = reader.read(QueryLimits(timeout_s, MEMORY_BYTES, started_s=time.monotonic()))
+        except EdgewaterError as error:
+            if self._fleet.visible is None:
+                raise
+            # Even an ordinary error names the table, and a failed cast quotes a value of any device.
+            return {"error": conceal_error(error)}
+        return {**result, "is_job_result": True, **self._describe_delays(panel)}
+
+    def _describe_delays(self, panel: Panel) -> dict[str, Any]:
+        if not self._job_delays:
+            return {}
+
+        tables = list_table_names(parse_sql(panel.sql)) if isinstance(panel, SqlPanel) else [get_stream(panel)]
+        is_limited = self._fleet.visible is not None
+        delays = select_delays(self._job_delays, self._snapshot.catalog, tables, is_limited=is_limited)
+        return {"delays": delays} if delays else {}
+
+    def _read_sql(self, panel: SqlPanel) -> dict[str, Any]:
+        with self._spend_sql_time("filter by $from, $to and $devices, or read readings_1h") as timeout_s:
             check_tree_size(panel.sql, QueryLimits(timeout_s))
             parameters = self._choose_parameters(panel)
             limits = QueryLimits(timeout_s, MEMORY_BYTES, timezone=self._sql_snapshot.timezone, is_confined=True)
@@ -335,14 +401,7 @@ class _PanelReader:
                 is_confined=True,
             ) as result:
                 preview = preview_result(result, SQL_CHART_ROWS_MAX)
-            return {**preview, "parameters": list(parameters), "note": note.strip()}
-        except QueryTimeoutError:
-            raise RejectError(
-                f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
-                f"{SQL_TOTAL_S:g} s; filter by $from, $to and $devices, or read readings_1h"
-            ) from None
-        finally:
-            self._sql_left_s -= time.monotonic() - started_s - count_lost_s(started_s)
+        return {**preview, "parameters": list(parameters), "note": note.strip(), **self._describe_delays(panel)}
 
     def _choose_parameters(self, panel: SqlPanel) -> dict[str, object]:
         # Only in UTC does every day have the same length.

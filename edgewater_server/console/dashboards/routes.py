@@ -7,6 +7,7 @@
                                    &device= &site= &devices=; with &panels= only some, without waiting for slow ones;
                                    see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone
     GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
+    GET  /api/job-columns          the jobs' tables and views that panels can show, with their columns
     GET  /api/current-values       the values that the overview shows; see fleet_summary.py
     POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
     POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
@@ -27,7 +28,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
@@ -35,9 +35,11 @@ import msgspec
 from edgewater.errors import LimitError, RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater_server.console.monitoring.delays import Delay, list_job_delays
+from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.status.reader import open_stack_lake
 
-from .document import Dashboard, Panel, decode_dashboard
+from .document import Dashboard, Panel, decode_dashboard, runs_user_sql
 from .errors import StaleRevisionError, UnknownDashboardError
 from .files import decode_file_text, make_file_stem
 from .groups import answer_in_groups
@@ -93,16 +95,17 @@ class _Change(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def list_dashboard_routes(
-    directory: Path, newest: Callable[[], InternalSnapshot]
+    poller: StatusPoller, newest: Callable[[], InternalSnapshot]
 ) -> list[tuple[str, str, DashboardHandler]]:
     """Return the method, path and handler of each route. SQL panels use the time zone of the `newest` snapshot."""
-    api = _DashboardApi(directory, newest)
+    api = _DashboardApi(poller, newest)
     routes: list[tuple[str, str, DashboardHandler]] = [
         ("GET", "/api/dashboards", api.get_list),
         ("GET", "/api/dashboard", api.get_document),
         ("GET", "/api/dashboard-export", api.get_file),
         ("GET", "/api/dashboard-data", api.get_data),
         ("GET", "/api/selection", api.get_selection),
+        ("GET", "/api/job-columns", api.get_job_columns),
         ("GET", "/api/current-values", api.get_current_values),
         ("POST", "/api/dashboard-preview", api.post_preview),
         ("POST", "/api/do/save-dashboard", api.post_save),
@@ -112,8 +115,9 @@ def list_dashboard_routes(
 
 
 class _DashboardApi:
-    def __init__(self, directory: Path, newest: Callable[[], InternalSnapshot]) -> None:
-        self._directory = directory
+    def __init__(self, poller: StatusPoller, newest: Callable[[], InternalSnapshot]) -> None:
+        self._poller = poller
+        self._directory = poller.directory
         self._newest = newest
         self._pacer = RefreshPacer()
         # While the lake is slow, displays must not take the threads of the other routes.
@@ -192,6 +196,16 @@ class _DashboardApi:
 
         return _respond({"count": await self._run_in_thread(count), "problem": ""})
 
+    async def get_job_columns(self, _: DashboardRequest) -> DashboardResponse:
+        def compute() -> dict[str, Any]:
+            snapshot = self._newest()
+            from .job_columns import list_job_columns
+
+            return {"streams": list_job_columns(snapshot)}
+
+        # Binding a view may be slow, so it must not take the threads that open dashboards.
+        return _respond(await self._pacer.get_answer("job columns", "job columns", compute, "sql", None))
+
     async def get_current_values(self, request: DashboardRequest) -> DashboardResponse:
         def compute() -> dict[str, Any]:
             snapshot = self._newest()
@@ -207,6 +221,10 @@ class _DashboardApi:
             await self._query(request, "", decode_dashboard(bytes((await _read_change(request)).dashboard)))
         )
 
+    def _list_job_delays(self) -> list[Delay]:
+        report = self._poller.get_status()
+        return [] if report is None else list_job_delays(report, self._poller.get_overview()["delays"])
+
     async def _query(self, request: DashboardRequest, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
         view = replace(parse_view(request.params, dashboard), timezone=request.timezone)
 
@@ -215,7 +233,8 @@ class _DashboardApi:
             from .panels import query_dashboard
 
             fleet = self._fleet_reader.read(snapshot, request.visible)
-            return query_dashboard(snapshot, fleet, part, view, time.time())
+            job_delays = self._list_job_delays() if any(map(runs_user_sql, part.panels)) else []
+            return query_dashboard(snapshot, fleet, part, view, time.time(), job_delays)
 
         async def query(panels: tuple[Panel, ...], lane: str) -> dict[str, Any]:
             part = msgspec.structs.replace(dashboard, panels=panels)

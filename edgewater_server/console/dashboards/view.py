@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime, time, timedelta
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.system.zone_rules import load_zone
 
-from .document import Dashboard
+from .document import CalendarRange, Dashboard
 from .selection import Selection
 
 __all__ = ["View", "parse_view"]
@@ -27,6 +29,30 @@ class View:
     rows: int = ROWS_DEFAULT
     timezone: str | None = None
     """The zone of days and months, if it is not the snapshot's. SQL panels do not follow it."""
+    calendar_range: CalendarRange | None = None
+    """If it is set, it replaces `length_s` and `end_s`."""
+
+    def resolve_range(self, now_s: float, default_timezone: str) -> tuple[float, float]:
+        """Return the start and the end of the range in Unix seconds."""
+        if self.calendar_range is not None:
+            return _resolve_calendar_range(self.calendar_range, now_s, self.timezone or default_timezone)
+        end_s = now_s if self.end_s is None else self.end_s
+        return end_s - self.length_s, end_s
+
+
+def _resolve_calendar_range(name: CalendarRange, now_s: float, timezone: str) -> tuple[float, float]:
+    zone = load_zone(timezone)
+    today = datetime.fromtimestamp(now_s, zone).date()
+    month = today.replace(day=1)
+    day = timedelta(days=1)
+
+    start, end = {
+        "today": (today, today + day),
+        "yesterday": (today - day, today),
+        "this_month": (month, (month + 31 * day).replace(day=1)),
+        "last_month": ((month - day).replace(day=1), month),
+    }[name]
+    return datetime.combine(start, time(), zone).timestamp(), datetime.combine(end, time(), zone).timestamp()
 
 
 def parse_view(params: Mapping[str, str], dashboard: Dashboard) -> View:
@@ -45,7 +71,9 @@ def parse_view(params: Mapping[str, str], dashboard: Dashboard) -> View:
             raise RejectError("give either last=, or from= and to=")
         end_s = _parse_seconds(params, "to")
         return View(end_s - _parse_seconds(params, "from"), end_s, selection, rows)
-    return View(_parse_seconds(params, "last") if "last" in params else dashboard.last_s, None, selection, rows)
+    if "last" in params:
+        return View(_parse_seconds(params, "last"), None, selection, rows)
+    return View(dashboard.last_s, None, selection, rows, calendar_range=dashboard.range or None)
 
 
 def _parse_rows(text: str) -> int:

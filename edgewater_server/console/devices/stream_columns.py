@@ -30,9 +30,9 @@ from .device_history import (
 )
 from .local_days import LocalDays
 
-__all__ = ["describe_column", "list_streams", "query_stream_columns"]
+__all__ = ["POSITION_COLUMNS", "describe_column", "list_streams", "query_stream_columns"]
 
-_POSITION_COLUMNS = ("epoch", "seq", "row")
+POSITION_COLUMNS = ("epoch", "seq", "row")
 _DAY_S = 86_400
 
 
@@ -76,7 +76,7 @@ def query_stream_columns(
 
 def _list_numeric_columns(snapshot: InternalSnapshot, stream: str) -> list[str]:
     names = [column.name for column in snapshot.columns(stream)]
-    left_out = {*_POSITION_COLUMNS, *find_siblings(names)}
+    left_out = {*POSITION_COLUMNS, *find_siblings(names)}
     return [name for name in names if name not in left_out and not explain_unusable_column(snapshot, stream, name)]
 
 

@@ -6,18 +6,18 @@ rollout, are not among them.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NotRequired, TypedDict
 
-from edgewater.status.jobs import EngineStatus, WorkerStatus
+from edgewater.status.jobs import STOPPED_JOB, EngineStatus, WorkerStatus
 from edgewater.status.kinds import get_service_kind
 from edgewater.status.services import UpStatus
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.status.observation import StackObservation
-from edgewater_server.status.report_types import StatusReport
+from edgewater_server.status.report_types import ProblemEntry, StatusReport
 
-__all__ = ["NOT_RUNNING", "Delay", "list_delays"]
+__all__ = ["NOT_RUNNING", "Delay", "affects_job", "list_delays", "list_job_delays"]
 
 LAG_MAX_S = 30.0
 BACKLOG_BATCHES_MAX = 10
@@ -31,13 +31,16 @@ class Delay(TypedDict):
     """What is behind, and the Unix time since which, if that is known.
 
     With a `device`, only that one is affected, and `text` continues a sentence that starts with its name.
-    With `only_results`, the readings are current, and only the results of a job are not.
+    With `only_results`, the readings are current, and only the results of a job are not. If it is not known which
+    `job` that is, it may be any but the `unaffected_jobs`.
     """
 
     text: str
     since: float | None
     device: str
     only_results: NotRequired[bool]
+    job: NotRequired[str]
+    unaffected_jobs: NotRequired[list[str]]
 
 
 NOT_RUNNING: Delay = {"text": "Edgewater is not running, so no new data arrives", "since": None, "device": ""}
@@ -51,6 +54,23 @@ def list_delays(report: StatusReport, observation: StackObservation) -> list[Del
     return [*_find_service_delays(report, observation), *_find_lags(report, observation), *_find_device_delays(report)]
 
 
+def list_job_delays(report: StatusReport, delays: Sequence[Delay]) -> list[Delay]:
+    """Return those of `delays` that are about jobs, and one for each stopped job, which is otherwise only a warning."""
+    job_delays = [delay for delay in delays if delay.get("only_results")]
+    for warning in report["warnings"]:
+        if warning["kind"] == STOPPED_JOB:
+            job = warning["job"]
+            job_delays.append(Delay(text=f"job {job} is stopped", since=None, device="", only_results=True, job=job))
+    return job_delays
+
+
+def affects_job(delay: Delay, job: str) -> bool:
+    """Return True if one of `list_job_delays()` may hold up the results of `job`."""
+    if "job" in delay:
+        return delay["job"] == job
+    return job not in delay.get("unaffected_jobs", ())
+
+
 def _find_service_delays(report: StatusReport, observation: StackObservation) -> Iterator[Delay]:
     harmless = {
         process["name"] for process in report["processes"] if not get_service_kind(process["kind"]).delays_readings
@@ -59,8 +79,10 @@ def _find_service_delays(report: StatusReport, observation: StackObservation) ->
 
     for problem in report["problem_details"]:
         if problem["kind"] in _DELAYING_KINDS and problem["part"] not in harmless:
-            only_results = problem["kind"] == "table" or problem["part"] in job_services
-            yield _make_delay(problem["text"], problem["since"], only_results=only_results)
+            if problem["kind"] == "table" or problem["part"] in job_services:
+                yield _make_job_delay(problem, report, observation)
+            else:
+                yield Delay(text=problem["text"], since=problem["since"], device="")
 
 
 def _list_job_services(observation: StackObservation) -> set[str]:
@@ -76,10 +98,18 @@ def _list_job_services(observation: StackObservation) -> set[str]:
     return names
 
 
-def _make_delay(text: str, since: float | None, *, only_results: bool) -> Delay:
-    delay = Delay(text=text, since=since, device="")
-    if only_results:
-        delay["only_results"] = True
+def _make_job_delay(problem: ProblemEntry, report: StatusReport, observation: StackObservation) -> Delay:
+    delay = Delay(text=problem["text"], since=problem["since"], device="", only_results=True)
+    jobs_by_table = {table["table"]: table["job"] for table in report["tables"]}
+    jobs_by_worker = {name: worker.job for name, worker in observation.select(WorkerStatus).items() if worker.job}
+
+    if problem["kind"] == "table":
+        delay["job"] = jobs_by_table[problem["name"]]
+    elif problem["part"] in jobs_by_worker:
+        delay["job"] = jobs_by_worker[problem["part"]]
+    elif problem["part"] not in observation.select(EngineStatus):
+        # This worker has not loaded its file, so its job is one that no running worker has.
+        delay["unaffected_jobs"] = sorted({job for name, job in jobs_by_worker.items() if observation.alive.get(name)})
     return delay
 
 
@@ -92,7 +122,10 @@ def _find_lags(report: StatusReport, observation: StackObservation) -> Iterator[
         lag_s = freshness.get("since_log_p50_s") or 0.0
         if lag_s > LAG_MAX_S and worker["lag_records"] and observation.alive.get(worker["name"]):
             text = f"job {worker['job']} is {format_duration(lag_s)} behind"
-            yield _make_delay(text, None, only_results=worker["name"] in job_services)
+            if worker["name"] in job_services:
+                yield Delay(text=text, since=None, device="", only_results=True, job=worker["job"])
+            else:
+                yield Delay(text=text, since=None, device="")
 
 
 def _find_device_delays(report: StatusReport) -> Iterator[Delay]:
