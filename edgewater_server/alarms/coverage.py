@@ -26,6 +26,7 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
 from edgewater_server.status.device_stats import DevicePresence
+from lake.derived.unfinished_windows import find_unfinished_source
 from lake.devices.expectation import may_be_silent
 from lake.devices.reading_settings import list_registry_names
 from lake.devices.registry import ALL_DEVICES, get_registry_version, make_metadata_lookup, read_registry
@@ -37,6 +38,7 @@ from lake.names.senders import SenderIndex
 from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 from lake.tables.schema import BUILTIN_TABLES
 
+from .routing import check_reach
 from .value_sources import explain_unusable_column, is_stream, list_value_columns
 
 __all__ = ["CoverageMeter", "Gap", "RuleCoverage", "measure_coverage"]
@@ -78,7 +80,7 @@ class RuleCoverage:
     text: str = ""
     """Continues the rule's condition, as in "on 18 of 20 devices; 2 have no limit"."""
     warning: str = ""
-    """A sentence that says why the rule watches nothing. It is empty until the lake has rows."""
+    """A sentence that says why the rule watches nothing, can raise false alarms, or reaches nobody."""
 
     def exclude(self, gap: Gap, devices: Iterable[str]) -> None:
         """Record that the rule cannot fire for `devices`, unless an earlier reason applies."""
@@ -137,7 +139,13 @@ class CoverageMeter:
                 remainder = "only the server" if rule.kind == RuleKind.PROBLEM else "nothing"
                 reason = self._explain_blindness(snapshot, rule, coverage)
                 coverage.warning = f"{format_rule_setting(rule)} watches {remainder}: {reason}"
+            else:
+                coverage.warning = _describe_unfinished_windows(snapshot, rule)
             coverages[rule.name] = coverage
+
+        watched = {name: coverage.watched for name, coverage in coverages.items()}
+        for name, warning in check_reach(rules, watched, self._devices).items():
+            coverages[name].warning = coverages[name].warning or warning
         return coverages
 
     def _update_indexes(self, snapshot: InternalSnapshot, rules: Iterable[AlarmRule]) -> None:
@@ -231,7 +239,8 @@ class CoverageMeter:
 
         if _accepts_text(rule):
             coverage.exclude(Gap.ONLY_NULL, nulls - numbers - texts)
-            if all(isinstance(value, str) and value.lower() not in UNAVAILABLE_TEXTS for value in rule.equals):
+            only_words = all(isinstance(value, str) and value.lower() not in UNAVAILABLE_TEXTS for value in rule.equals)
+            if only_words and not rule.is_negated:
                 coverage.exclude(Gap.ONLY_NUMBERS, numbers - texts)
         elif rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
             coverage.exclude(Gap.ONLY_TEXT, texts - numbers)
@@ -296,6 +305,24 @@ class CoverageMeter:
         return f"the registry has {nearest}.{limit}; {advice}" if nearest else advice
 
 
+def _describe_unfinished_windows(snapshot: InternalSnapshot, rule: AlarmRule) -> str:
+    """Return a warning if the rule judges values of windows that are still filling, or else an empty string."""
+    table = rule.stream or rule.table
+    if not table or rule.kind == RuleKind.NO_DATA:
+        return ""
+
+    source = find_unfinished_source(snapshot.catalog, table)
+    if source is None:
+        return ""
+    origin = f"it reads {table}" if source == table else f"{table} is computed from {source}"
+    return (
+        f"{format_rule_setting(rule)} can raise false alarms: {origin}, whose newest windows end in the future and "
+        "may hold a single reading; use a trailing window, as in "
+        "avg(value) OVER (PARTITION BY device, name ORDER BY ts RANGE INTERVAL '30 min' PRECEDING), "
+        f"make {source} final, or require enough readings with HAVING"
+    )
+
+
 def _depends_on_known_devices(rule: AlarmRule) -> bool:
     """Return False for a rule that can fire without any device that has sent rows. A query may return any name."""
     needs_devices = bool(rule.reading) or rule.kind not in (RuleKind.QUERY, RuleKind.PROBLEM)
@@ -303,7 +330,7 @@ def _depends_on_known_devices(rule: AlarmRule) -> bool:
 
 
 def _accepts_text(rule: AlarmRule) -> bool:
-    return any(isinstance(value, str) for value in rule.equals)
+    return rule.is_negated or any(isinstance(value, str) for value in rule.equals)
 
 
 def _is_irregular(device: DevicePresence) -> bool:

@@ -157,11 +157,11 @@ def _make_notice(rule: str, text: str) -> Notice:
 
 
 def _list_notices(coverages: Mapping[str, RuleCoverage], reported: Iterable[str]) -> list[Notice]:
-    """Return a notice for each rule that watches nothing, unless its warning is among the `reported` ones."""
+    """Return a notice for each rule that has a warning, unless that is among the `reported` ones."""
     skipped = {"", *reported}
     notices = [_make_notice(name, item.warning) for name, item in coverages.items() if item.warning not in skipped]
     if len(notices) <= WARNINGS_MAX:
         return notices
 
-    rest = count_of(len(notices) - WARNINGS_MAX, "more alarm rule watches", "more alarm rules watch")
-    return [*notices[:WARNINGS_MAX], _make_notice("", f"{rest} nothing: edgewater alarms check")]
+    rest = count_of(len(notices) - WARNINGS_MAX, "more alarm rule has", "more alarm rules have")
+    return [*notices[:WARNINGS_MAX], _make_notice("", f"{rest} a warning: edgewater alarms check")]

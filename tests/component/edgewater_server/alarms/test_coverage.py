@@ -245,7 +245,7 @@ def test_unknown_reading_is_reported_once_and_many_warnings_are_counted(tmp_path
     setup = WatchedLake(tmp_path, *[WARM] * 90, 'reading = "power"\nabove = 1', *[OWN_LIMIT] * 23)
     setup.lake.write({"readings": rows_of("temperature", {"boiler": 1.0})})
     assert setup.check() == [*(f"r{number}" for number in range(91, 111)), ""]
-    assert setup.fields["notices"][-1]["text"].startswith("3 more alarm rules watch nothing")
+    assert setup.fields["notices"][-1]["text"].startswith("3 more alarm rules have a warning")
     assert [warning["name"] for warning in setup.fields["warnings"]] == ["power"]
     assert [bool(row[4]) for row in setup.fields["rules"]] == [True] * 24 + [False] * 76
 
