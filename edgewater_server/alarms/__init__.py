@@ -5,6 +5,7 @@
     definition/                       parses the rules and receivers
     thresholds/, silence/, queries/   evaluate the rules, as does `problem_rules.py`; see `occurrence.py` for the result
     tracker.py                        numbers the alarms, and turns their changes into events
+    routing.py, redaction.py          choose the receivers of an alarm, and hide other customers from them
     table.py                          the table in which users acknowledge, mute and close alarms
     delivery/                         stores notifications, and decides when to send and retry
     receivers/, calls/                send them, or call a function on a device

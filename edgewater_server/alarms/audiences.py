@@ -17,7 +17,7 @@ __all__ = ["check_audiences", "choose_for_outage", "choose_substitutes", "list_e
 
 
 def list_excluded(config: AlarmConfig) -> set[str]:
-    """Return the receivers with `built_in = false`."""
+    """Return the receivers with `built_in = false`, which a selector implies."""
     return {name for name, receiver in config.receivers.items() if not receiver.built_in}
 
 
@@ -62,7 +62,8 @@ def choose_substitutes(config: AlarmConfig, name: str) -> set[str]:
 
 def check_audiences(config: AlarmConfig) -> list[Notice]:
     """Warn of receivers that get too much or too little, including a Home Assistant that gets its own states back."""
-    return [*config.statestream.notices, *_check_excluded(config)][:WARNINGS_MAX]
+    patterns = [_make_notice(rule, text) for rule, text in config.pattern_warnings.items()]
+    return [*config.statestream.notices, *patterns, *_check_excluded(config)][:WARNINGS_MAX]
 
 
 def _check_excluded(config: AlarmConfig) -> list[Notice]:
@@ -76,16 +77,17 @@ def _check_excluded(config: AlarmConfig) -> list[Notice]:
     for group in (rules, _list_rules(config, RuleKind.PROBLEM)):
         if _list_receivers(group) & excluded and not list_operators(config, group):
             text = (
-                "nobody is notified of the server's own problems, because of built_in = false; "
-                "add a rule with problems = true for a receiver without that key"
+                "nobody is notified of the server's own problems, because of built_in = false or a selector; "
+                "add a rule with problems = true for a receiver that has neither"
             )
             notices.append(_make_notice("", text))
             break
 
+    without_selector = {name for name in excluded if config.receivers[name].selector is None}
     for rule in rules:
         # A query may select its devices itself.
         has_selection = rule.watches.patterns or (rule.sql and not rule.table)
-        if not has_selection and (names := excluded.intersection(rule.to)):
+        if not has_selection and (names := without_selector.intersection(rule.to)):
             text = (
                 f"alarm rule {rule.name} tells {min(names)}, which has built_in = false, about all devices; "
                 'give it a site or a label, or device = "*" if you mean that'

@@ -1,4 +1,4 @@
-"""Warn of a rule whose `equals` has a word that a mapping stores as a number, so that the rule never sees it.
+"""Warn of a rule whose `equals` or `not_equals` has a word that it never sees, because a mapping stores a number.
 
 The rule is not translated, because several words may share a number: `ON`, `OPEN` and `LOCK` are all 1.
 
@@ -38,7 +38,8 @@ def check_mapped_words(rules: AlarmConfig, file: Path) -> dict[str, str]:
     warnings = {}
     for rule in word_rules:
         if clauses := list(_describe_missed_words(rule, mappings)):
-            warnings[rule.name] = f"{format_rule_setting(rule)} misses {', and '.join(clauses)}"
+            verb = "also fires for" if rule.is_negated else "misses"
+            warnings[rule.name] = f"{format_rule_setting(rule)} {verb} {', and '.join(clauses)}"
     return warnings
 
 
@@ -53,12 +54,13 @@ def _load_valid_mappings(file: Path) -> Sequence[Mapping]:
 
 
 def _describe_missed_words(alarm: AlarmRule, mappings: Sequence[Mapping]) -> Iterator[str]:
+    key = "not_equals" if alarm.is_negated else "equals"
     words = [value for value in alarm.equals if isinstance(value, str)]
     for word in words:
         for mapping, number in _list_stored_numbers(alarm, word, mappings):
             if number not in alarm.equals:
                 digits = repr(number).removesuffix(".0")
-                yield f"{quote_value(word)}, which mapping {mapping} stores as {digits} (add {digits} to `equals`)"
+                yield f"{quote_value(word)}, which mapping {mapping} stores as {digits} (add {digits} to `{key}`)"
                 break
 
 

@@ -57,6 +57,8 @@ class Occurrence:
     """Why it has ended, if the device did not end it."""
     measured_at: datetime | None = None
     """The time of its last row, if the condition is over and counts only because that row was late by design."""
+    silent_children: tuple[str, ...] = ()
+    """The children for whose silence it stands, if it is about a bus or is the problem of a silent gateway."""
 
     @property
     def key(self) -> AlarmKey:

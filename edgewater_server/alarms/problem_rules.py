@@ -4,7 +4,7 @@ A problem counts from the time when this service first saw it, in steady time. I
 for the rule's `ends_after`, while its service or device was able to report it. The `reading` of its alarm is its key.
 
 Problems of a device and its children that begin together share one alarm, which ends with the last of them. So do
-damaged files. A single loss of data is raised at once.
+damaged files. Problems for different receivers do not. A single loss of data is raised at once.
 
 Guarantees: nothing is raised that a `silent` rule or a built-in alarm tells the same receivers. Problems of receivers
 are left to the built-in alarms, so that a message cannot keep its own cause alive. A receiver with `built_in = false`
@@ -32,6 +32,7 @@ from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
 from .audiences import choose_for_outage, list_excluded
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
+from .routing import list_selectors
 from .timeline import Timeline
 
 __all__ = ["ProblemEvaluator"]
@@ -89,6 +90,7 @@ class _Stack:
         self._disconnected = list_disconnected_services(document)
         self.devices = {device["device"]: device for device in document["devices"]["devices"]}
 
+        self._owners: dict[tuple[str, str], set[str]] = {}
         self._children = defaultdict[str, list[str]](list)
         for name in self.devices:
             if gateway := get_gateway(name):
@@ -115,6 +117,20 @@ class _Stack:
         names = (device, *self._children.get(device, ()))  # A rule that watches a child also watches its gateway.
         rules = (rule for rule in self._silence_rules if not rule.reading)
         return any(rule.watches(name, self._device_details(name)) for rule in rules for name in names)
+
+    def list_silent_children(self, tracked: _Tracked) -> list[str]:
+        """Return the children of a gateway whose problem is that it is silent."""
+        return self._children.get(tracked.device, []) if tracked.is_silence else []
+
+    def list_owners(self, rule: AlarmRule, device: str) -> set[str]:
+        """Return those of the rule's receivers whose selector matches `device`."""
+        if (rule.name, device) not in self._owners:
+            details = self._device_details(device)
+            selectors = list_selectors(self._rules, rule).items()
+            self._owners[rule.name, device] = {
+                name for name, selector in selectors if selector.matches(device, details)
+            }
+        return self._owners[rule.name, device]
 
     def list_informed(self, problem: Condition) -> set[str]:
         """Return the receivers to which the built-in alarm about disconnected services reports this problem."""
@@ -285,6 +301,8 @@ class ProblemEvaluator:
 def _raise(rule: AlarmRule, tracked: _Tracked, family: list[_Tracked], stack: _Stack) -> Occurrence | None:
     """Return a new alarm for a problem and those that began with it, or None if its receivers know enough."""
     companions = [other for other in family if _began_together(tracked, other, stack)]
+    owners = stack.list_owners(rule, tracked.device)
+    companions = [other for other in companions if stack.list_owners(rule, other.device) == owners]
     if tracked.is_silence and (alarm := next((other.alarm for other in companions if other.alarm), None)):
         tracked.alarm = alarm  # Silence is noticed later than its cause.
         return None
@@ -307,7 +325,10 @@ def _raise(rule: AlarmRule, tracked: _Tracked, family: list[_Tracked], stack: _S
         member.alarm = alarm
 
     text = _describe_problems([stack.problems[member.key] for member in members])
-    return Occurrence(replace(rule, to=receivers), *alarm, leader.since, more={"problem": text})
+    children = tuple(child for member in members for child in stack.list_silent_children(member))
+    return Occurrence(
+        replace(rule, to=receivers), *alarm, leader.since, more={"problem": text}, silent_children=children
+    )
 
 
 def _began_together(first: _Tracked, second: _Tracked, stack: _Stack) -> bool:

@@ -12,6 +12,7 @@ Limits: rules are evaluated when new readings arrive, and otherwise every INTERV
 from __future__ import annotations
 
 import heapq
+import itertools
 import logging
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
@@ -273,6 +274,8 @@ class AlarmService:
         silences += self._silent_readings.evaluate(
             snapshot, allow_for_workers(document, committed_until), self._no_data.sightings, self._device_details
         )
+        sightings = self._no_data.sightings
+        tracker.set_devices(itertools.chain(self._expected, sightings.devices if sightings else ()))
         tracker.update_kind(RuleKind.NO_DATA, silences, now)
         tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
         problem_alarms = self._problems.evaluate(document, self.rules, self._device_details, tracker.is_holding)
@@ -364,7 +367,7 @@ class AlarmService:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""
         # This time orders the partial rows of messages and calls, so it must not go back with the clock.
         changed_at = self._changed_at = get_change_time(self._changed_at, self._timeline.now)
-        self._outbox.add_events(self._tracker.events, self._device_details, self._timeline.now)
+        self._outbox.add_events(self._tracker.events, self._device_details, self._timeline.now, self.rules.message_zone)
         self._tracker.events.clear()
         appends = self._tracker.take_changes(self._timeline.now)
         appends |= self._outbox.take_changes(changed_at) | self._calls.take_changes(changed_at)

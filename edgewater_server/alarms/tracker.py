@@ -13,9 +13,9 @@ Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from typing import Any
 
 import msgspec
@@ -32,11 +32,13 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
 from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
+from .routing import AlarmRouter
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 
 __all__ = ["AlarmRecord", "AlarmTracker"]
 
 HISTORY_PERIOD = timedelta(days=30)
+_KEYS_MAX = 10_000
 _NOTIFY_AGE_MAX = timedelta(days=1)
 """An alarm that had ended longer ago than this when it was detected is stored, but nobody is notified."""
 
@@ -76,11 +78,26 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     changed_at: datetime | None = None
     measured_at: datetime | None = None
     """See `Occurrence`. It is for the calls that are made when the alarm is raised, and is not stored."""
+    summaries: dict[str, str] | None = None
+    """See `Recipients`. They are stored with the first messages."""
 
     @property
     def key(self) -> AlarmKey:
         """The same key as `Occurrence.key`."""
         return self.rule, self.device, "" if self.device else self.site, self.reading
+
+    def format_event(self, event: str, zone: tzinfo | None, user: str = "") -> str:
+        """Return the text of a notification. `user` is the one who has acknowledged the alarm."""
+        if event == "raised":
+            return self.text
+        if event == "confirmed":
+            return f"Acknowledged by {sanitize_field(user)}: {self.subject}"
+        if event == "taken back":
+            return f"Retracted, by {self.reason}: {self.text}"
+
+        period = " to ".join(format_alarm_time(at, zone) for at in (self.since, self.until or self.since))
+        text = f"Over: {self.subject}, {period}"
+        return f"{text} ({self.reason})" if self.reason else text
 
 
 class AlarmTracker:
@@ -99,6 +116,7 @@ class AlarmTracker:
         self._first_run_at = first_run_at
         self._by_series = defaultdict[SeriesKey, list[AlarmRecord]](list)
         self._changed: set[AlarmRecord] = set()
+        self._keys: OrderedDict[str, AlarmKey] = OrderedDict()
         self._last_number = 0
 
         if ALARMS in snapshot.tables:
@@ -118,12 +136,21 @@ class AlarmTracker:
             self.closed[entry.key] = entry
         if entry.kind == RuleKind.THRESHOLD:
             self._by_series[entry.device, entry.reading, entry.stream or ""].append(entry)
+        else:
+            self._keys[str(entry.alarm)] = entry.key
+            if len(self._keys) > _KEYS_MAX:
+                self._keys.popitem(last=False)
         return entry
+
+    def is_muted(self, number: str, key: AlarmKey, now: datetime) -> bool:
+        """Return True if a message's alarm is muted. The number decides, as a redacted message lacks part of `key`."""
+        return self.muted.get(self._keys.get(number, key), now) > now
 
     def set_rules(self, rules: AlarmConfig, device_details: DeviceDetails, now: datetime) -> None:
         """Switch to these rules and registry values, and end the open alarms that they no longer cover."""
         self._rules = rules
         self._device_details = device_details
+        self.set_devices(())
         for entry in self._list_holding():
             if entry.kind == RuleKind.BUILT_IN:
                 continue  # Its rule is not in the settings.
@@ -137,6 +164,10 @@ class AlarmTracker:
             )
             if not same or (entry.device and (is_unwatched or is_retired(details))):
                 self._end(entry, now, RETIRED_DEVICE if is_retired(details) else NOT_WATCHED)
+
+    def set_devices(self, devices: Iterable[str]) -> None:
+        """Name all known devices, before alarms about silence are applied. Their receivers depend on them."""
+        self._router = AlarmRouter(self._rules, self._device_details, devices)
 
     def _list_holding(self) -> list[AlarmRecord]:
         return [*self.open.values(), *self.closed.values()]
@@ -199,8 +230,10 @@ class AlarmTracker:
                 self._end(entry, now, RULE_CHANGED)
             else:
                 entry.reason = "readings that came late"
+                if entry.stream:  # A job also rewrites its rows after an edit.
+                    entry.reason = f"late or recomputed rows of {entry.stream}"
                 entry.condition_until = entry.condition_since
-                self._announce_end(entry, "taken back", f"Retracted, by {entry.reason}: {entry.text}")
+                self._announce_end(entry, "taken back")
         for occurrence in new:
             self._create_alarm(occurrence, now)
 
@@ -249,6 +282,7 @@ class AlarmTracker:
         text, subject = occurrence.format_texts(details, self._rules.message_zone)
         condition_since, condition_until = _get_period(occurrence)
         should_notify = condition_until is None or (condition_until >= self._first_run_at and age <= _NOTIFY_AGE_MAX)
+        recipients = self._router.choose_recipients(occurrence)
         entry = AlarmRecord(
             alarm=self._last_number + 1,
             state="ended" if occurrence.until else "raised",
@@ -264,7 +298,8 @@ class AlarmTracker:
             since=occurrence.since,
             value=occurrence.value,
             bound=occurrence.bound,
-            told="\n".join(rule.to) if should_notify else "",
+            told="\n".join(recipients.names) if should_notify else "",
+            summaries=recipients.summaries or None,
             condition_since=condition_since,
             condition_until=condition_until,
             measured_at=occurrence.measured_at,
@@ -288,13 +323,9 @@ class AlarmTracker:
     def _announce_over(self, entry: AlarmRecord, until: datetime, reason: str | None) -> None:
         entry.until = max(until, entry.since)
         entry.reason = reason
-        period = " to ".join(format_alarm_time(at, self._rules.message_zone) for at in (entry.since, entry.until))
-        text = f"Over: {entry.subject}, {period}"
-        if reason:
-            text += f" ({reason})"
-        self._announce_end(entry, "ended", text)
+        self._announce_end(entry, "ended")
 
-    def _announce_end(self, entry: AlarmRecord, state: str, text: str) -> None:
+    def _announce_end(self, entry: AlarmRecord, state: str) -> None:
         if self.open.get(entry.key) is entry:
             del self.open[entry.key]
             if entry.changed_at is None and (start := (entry, "raised", entry.text)) in self.events:
@@ -305,7 +336,7 @@ class AlarmTracker:
 
         entry.state = state
         self._changed.add(entry)
-        self.events.append((entry, state, text))
+        self.events.append((entry, state, entry.format_event(state, self._rules.message_zone)))
 
     def load_user_actions(self, snapshot: InternalSnapshot, now: datetime) -> None:
         """Apply what users have written to the alarms table: acknowledgements, mutes, and requests to close."""
@@ -325,7 +356,7 @@ class AlarmTracker:
             if row["confirmed"] and not entry.confirmation_told:
                 entry.confirmation_told = True
                 self._changed.add(entry)
-                text = f"Acknowledged by {sanitize_field(row['confirmed_by'])}: {entry.subject}"
+                text = entry.format_event("confirmed", None, row["confirmed_by"])
                 self.events.append((entry, "confirmed", text))
             if row.get("closed_by"):
                 entry.closed_by = row["closed_by"]

@@ -176,6 +176,7 @@ def _print_coverage_warnings(coverages: Mapping[str, RuleCoverage]) -> None:
 def _run_backtest(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.backtest import backtest_rules, can_replay, describe_expired_input
     from edgewater_server.alarms.definition.config import AlarmConfig
+    from edgewater_server.alarms.routing import AlarmRouter
     from edgewater_server.alarms.table import remove_start_time
     from lake.cli.shared_options import print_table
     from lake.devices.registry import make_metadata_lookup, read_registry
@@ -189,10 +190,11 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
             print(f"warning: {warning}", file=sys.stderr)
         occurrences = backtest_rules(lake, rules, device_details, since, _read_send_intervals(arguments.dir))
 
+    router = AlarmRouter(rules, device_details, {occurrence.device for occurrence in occurrences})
     rows = []
     for occurrence in occurrences[:_BACKTEST_ROWS_MAX]:
         text, _ = occurrence.format_texts(device_details(occurrence.device), rules.message_zone)
-        receivers = ", ".join(occurrence.alarm.to)
+        receivers = ", ".join(router.choose_recipients(occurrence).names)
         rows.append(
             {"since": occurrence.since, "until": occurrence.until, "text": remove_start_time(text), "to": receivers}
         )

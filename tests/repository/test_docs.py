@@ -14,7 +14,7 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
-from edgewater_server.alarms.definition import config as alarm_config
+from edgewater_server.alarms.definition import conditions as alarm_conditions
 from edgewater_server.alarms.definition import keys as alarm_keys
 from edgewater_server.alarms.definition import receiver_config
 from edgewater_server.gateway.call_rules import CALL_RULE_KEYS, CallRule
@@ -124,7 +124,7 @@ def test_python_reference_has_every_name_that_edgewater_exports() -> None:
 
 
 def test_keys_that_parsers_allow_together_are_the_documented_ones() -> None:
-    conditions = {key for condition in alarm_config._Condition for key in condition.value}
+    conditions = {key for condition in alarm_conditions._Condition for key in condition.value}
     options = {*receiver_config._COMMON_KEYS, *(key for keys in receiver_config._KEYS_BY_KIND.values() for key in keys)}
     assert conditions == set(alarm_keys.CONDITION_KEYS)
     assert options == set(alarm_keys.RECEIVER_OPTIONS)

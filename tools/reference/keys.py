@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from edgewater_server.alarms.definition import keys
-from edgewater_server.alarms.definition.config import list_conditions
+from edgewater_server.alarms.definition.conditions import list_conditions
 from edgewater_server.alarms.definition.receiver_config import list_kinds
 from edgewater_server.gateway.call_rules import CALL_RULE_KEYS
 from stream_jobs.mappings.definition.config import KEYS as MAPPING_KEYS
@@ -47,7 +47,7 @@ def _format_alarms() -> str:
     return _format_section(
         "Alarms",
         "Each `[[alarms]]` table is [a rule](../alarms.md). It has one condition: `above` and `below`, `rises`, "
-        "`falls`, `silent`, `sql`, `table` or `problems`.",
+        "`falls`, `equals`, `not_equals`, `silent`, `sql`, `table` or `problems`.",
         _format_keys(keys.RULE_KEYS),
         format_table(("key", "in the conditions", "meaning"), conditions),
     )

@@ -14,6 +14,7 @@ from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.tables import escape_text
 from lake.devices.reading_settings import ReadingKind, get_reading_kind, get_reading_setting
 from lake.devices.selector import ALL, Selector
+from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 
 from .schedules import WeeklySchedule
 
@@ -26,6 +27,7 @@ __all__ = [
     "ResultExport",
     "RuleKind",
     "fill_template",
+    "is_unavailable",
     "parse_seconds",
     "sanitize_field",
 ]
@@ -54,6 +56,11 @@ def sanitize_field(text: str) -> str:
 def fill_template(pattern: str, fields: Mapping[str, str], sanitize: Callable[[str], str] = sanitize_field) -> str:
     """Replace each `{field}` in `pattern` that `fields` has a value for. Inserted values are not expanded again."""
     return FIELD.sub(lambda match: sanitize(fields[match[1]]) if match[1] in fields else match[0], pattern)
+
+
+def is_unavailable(value: float | str) -> bool:
+    """Return True for a text that stands for a missing value."""
+    return isinstance(value, str) and value.lower() in UNAVAILABLE_TEXTS
 
 
 class RuleKind(StrEnum):
@@ -101,7 +108,9 @@ class AlarmRule:
     ends_above: float | None = None
     times: tuple[int, int] | None = None
     equals: tuple[float | str, ...] = ()
-    """The values that trigger the rule, in each form in which they may be stored."""
+    """The values of `equals` or `not_equals`, in each form in which they may be stored."""
+    is_negated: bool = False
+    """True for `not_equals`: every available value triggers the rule, except those in `equals`."""
     holds: bool | None = None
     """None leaves it to the reading's kind in the registry."""
     is_state: bool = False
@@ -151,7 +160,9 @@ class AlarmRule:
         return None
 
     def is_triggered_by(self, value: float | str) -> bool:
-        """Return True if `value` is one of `equals`, or is beyond a threshold."""
+        """Return True if `value` is a state that the rule looks for, or is beyond a threshold."""
+        if self.is_negated:
+            return value not in self.equals and not is_unavailable(value)
         if self.equals or isinstance(value, str):
             return value in self.equals
         return self.get_exceeded_threshold(value) is not None
@@ -159,7 +170,7 @@ class AlarmRule:
     def is_cleared_by(self, value: float | str) -> bool:
         """Return True if `value` is in range and has also passed the hysteresis threshold, if there is one."""
         if self.equals or isinstance(value, str):
-            return value not in self.equals
+            return not self.is_triggered_by(value)
         return (
             self.get_exceeded_threshold(value) is None
             and (self.ends_below is None or value <= self.ends_below)
@@ -190,6 +201,8 @@ class Receiver:
     keep_s: float = 86_400.0
     built_in: bool = True
     """Whether it gets alarms about Edgewater itself (see `../audiences.py`)."""
+    selector: Selector | None = None
+    """If set, it gets only the alarms of these devices (see `../routing.py`)."""
     headers: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     password: str = ""

@@ -29,7 +29,8 @@ RULE_KEYS = {
     "severity": '`"info"`, `"warning"` (the default) or `"critical"`.',
     "text": "The message, with `{name} {device} {site} {label.kind} {reading} {value} {unit} {bound} {since}` and the "
     "columns of `sql`.",
-    "to": "Required. The name of a receiver, or a list of names. With `[]`, the alarm is only listed.",
+    "to": "Required. The name of a receiver, a pattern such as `customer-*`, or a list of them. With `[]`, the "
+    "alarm is only listed.",
 }
 """The keys of every rule."""
 
@@ -39,14 +40,15 @@ CONDITION_KEYS = {
     "above": 'A value is over this number. `"high"` is the device\'s own limit in the registry.',
     "below": 'A value is under this number. `"low"` is the device\'s own limit in the registry.',
     "equals": 'A state is exactly this text or number, or one of a list, as in `["FAULT", "JAM"]`.',
+    "not_equals": 'A state is anything but this text or number, or those of a list, as in `["OK", "IDLE"]`.',
     "ends_below": "Hysteresis: the alarm of `above` clears only at this value or a lower one.",
     "ends_above": "Hysteresis: the alarm of `below` clears only at this value or a higher one.",
     "for": 'Debounce: the condition must hold that long, as in `"30s"`. Unless the value `holds`, a later reading '
     "must confirm it.",
     "times": 'Instead of `for`: with `"3 of 5"`, three of the last five readings must match. The alarm clears when '
     "none does.",
-    "holds": "If `true`, a value stays valid until the next one. That is the default with `equals`, and for a "
-    "reading whose kind in the registry is `state`.",
+    "holds": "If `true`, a value stays valid until the next one. That is the default with `equals` and "
+    "`not_equals`, and for a reading whose kind in the registry is `state`.",
     "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
     "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
     '`"usual"`, it missed four of its usual intervals.',
@@ -89,7 +91,10 @@ RECEIVER_OPTIONS = {
     "and otherwise no limit.",
     "keep": 'How long a message is retried after its alarm is over (`"1d"`).',
     "built_in": "With `false`, it gets no [alarms about Edgewater itself](alarms.md#built-in-alarms), which can name "
-    "any device or address. Set that for a customer.",
+    "any device or address. `device`, `site` and `label` imply `false`.",
+    **SELECTOR_KEYS,
+    "device": "It gets [only the alarms of these devices](alarms.md#receivers-with-a-selector): a name or a list, with "
+    "`*` as a wildcard. The default is all.",
     "secret": 'The key, as `"env:NAME"` or `"file:PATH"`, that signs a webhook as '
     "[Standard Webhooks](https://www.standardwebhooks.com).",
     "quiet": 'A schedule such as `"22:00-06:00"`, during which only critical alarms are sent.',
@@ -124,7 +129,8 @@ MAIL_KEYS = {
 
 RESULT_KEYS = {
     "table": "Required. The table whose rows are sent, including those that exist.",
-    "to": "Required. The name of a receiver, or a list of names. Mail, chat, lamps and calls take no rows.",
+    "to": "Required. The name of a receiver, or a list of names. Mail, chat, lamps, calls and receivers with a "
+    "selector take no rows.",
     "where": "A condition in SQL that selects the rows. The default is all.",
 }
 

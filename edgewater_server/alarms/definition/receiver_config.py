@@ -21,6 +21,7 @@ from edgewater.settings.toml_table import TomlTable
 from edgewater_server.alarms.calls.receiver import CallReceiver, parse_call_receiver
 from edgewater_server.alarms.delivery.notification import FIELDS
 from edgewater_server.alarms.receivers.addresses import parse_mail_server, parse_web_address
+from lake.devices.selector import SELECTOR_KEYS, Selector, read_selector
 from stream_jobs.jobs.loader import load_module
 
 from .config_types import FIELD, Receiver, parse_seconds
@@ -39,7 +40,7 @@ _KEYS_BY_KIND = {
     "file": ("json",),
     "python": ("json",),
 }
-_COMMON_KEYS = ("per_hour", "keep", "secret", "built_in")
+_COMMON_KEYS = ("per_hour", "keep", "secret", "built_in", *SELECTOR_KEYS)
 _KEYS = (*RECEIVER_KINDS, *RECEIVER_OPTIONS)
 _URL_FIELDS = ("id", "time", *FIELDS)
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
@@ -138,6 +139,7 @@ class ReceiverParser:
         if not isinstance(per_hour, int) or per_hour < 0:
             table.fail(f"per_hour is {quote_value(per_hour)}; write a whole number", "per_hour")
 
+        selector = _parse_selector(table)
         common: dict[str, Any] = {
             "places": table.texts(kind),
             "per_hour": per_hour,
@@ -145,7 +147,8 @@ class ReceiverParser:
             "json": table.table("json").values or None,
             "quiet": self._parse_schedule(table, "quiet"),
             "keep_s": parse_seconds(table, "keep") or 86_400.0,
-            "built_in": table.flag("built_in") if "built_in" in table else True,
+            "built_in": table.flag("built_in") if "built_in" in table else selector is None,
+            "selector": selector,
         }
 
         parsers: dict[str, Callable[[], dict[str, Any]]] = {
@@ -235,6 +238,22 @@ class ReceiverParser:
             if path := table.text(key):
                 paths[key] = str(self._folder.absolute() / Path(path).expanduser())
         return paths
+
+
+def _parse_selector(table: TomlTable) -> Selector | None:
+    keys = [key for key in SELECTOR_KEYS if key in table]
+    if not keys:
+        return None
+
+    # An empty value selects everything, which would send one customer the alarms of all.
+    selector = read_selector(table)
+    for key in keys:
+        value = table.values[key]
+        if not value or (key == "label" and not all(value.values())):
+            table.fail(f"{key} is empty; name what this receiver may hear of, or remove the receiver", key)
+    if "built_in" in table and table.flag("built_in"):
+        table.fail(f"built_in = true cannot be used with {keys[0]}: those alarms can name any device", "built_in")
+    return selector
 
 
 def _check_mail_server(mail: TomlTable) -> None:

@@ -307,7 +307,7 @@ def _select_due(
     is_quiet = receiver.quiet is not None and now in receiver.quiet
     due = []
     for message in waiting:
-        is_muted = tracker.muted.get(message.key, now) > now
+        is_muted = tracker.is_muted(message.number, message.key, now)
         may_disturb = message.is_critical or not is_quiet
         if has_allowance[message.is_critical] and may_disturb and not is_muted:
             due.append(message)

@@ -14,12 +14,14 @@ import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 
-from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver
+from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
+from edgewater_server.alarms.redaction import SOMEBODY, redact_alarm
 from edgewater_server.alarms.table import ALARMS, MESSAGES, MOVED, TIME, merged_column
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
@@ -62,6 +64,8 @@ class _AlarmRoutes:
 
     fields: dict[str, str]
     routes: defaultdict[Destination, _Route] = field(default_factory=lambda: defaultdict(_Route))
+    summaries: dict[str, str] = field(default_factory=dict)
+    """The first text of each receiver whose messages name no device and no site (see `../routing.py`)."""
 
 
 class NotificationOutbox:
@@ -103,9 +107,14 @@ class NotificationOutbox:
             return
 
         alarm = self._alarms.setdefault(message.number, _AlarmRoutes(message.fields))
+        if not alarm.fields["device"]:
+            alarm.fields = message.fields  # The first one may have been a summary.
+        is_summary = message.fields["event"] == "raised" and not (message.fields["device"] or message.fields["site"])
         if message.is_end:
             self._closed_numbers.add(message.number)
         for destination in self.book.resolve(message.destination):
+            if is_summary:
+                alarm.summaries[destination.receiver] = message.fields["text"]
             route = alarm.routes[destination]
             route.is_reached |= answer in (SENT.answer, COUNTED.answer)
             if answer not in ("", MOVED):
@@ -120,24 +129,32 @@ class NotificationOutbox:
                 for destination in self.book.resolve(old_destination):
                     alarm.routes[destination].is_reached |= old.is_reached
                     alarm.routes[destination].finished_ids |= old.finished_ids
+                    if summary := alarm.summaries.get(old_destination.receiver):
+                        alarm.summaries[destination.receiver] = summary
 
     def add(self, message: Notification) -> None:
         """Queue a message for delivery, without storing it."""
         self.waiting[message.destination][message.id] = message
 
     def add_events(
-        self, events: list[tuple[AlarmRecord, str, str]], device_details: DeviceDetails, now: datetime
+        self,
+        events: list[tuple[AlarmRecord, str, str]],
+        device_details: DeviceDetails,
+        now: datetime,
+        zone: tzinfo | None = None,
     ) -> None:
         """Queue a notification for each event and destination. The caller must store them before any is sent."""
         for order, (entry, event, text) in enumerate(events):
             # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
             digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
             message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
-            fields = {**self._get_fields(entry, device_details(entry.device)), "event": event, "text": text}
+            versions = [*self._list_versions(entry, device_details(entry.device))]
 
             made_at = now + timedelta(microseconds=order)
             self._last_position += 1
-            for destination in self._list_destinations(entry):
+            for destination, version, fields in versions:
+                fields["event"] = event
+                fields["text"] = text if version is entry else version.format_event(event, zone, SOMEBODY)
                 message = Notification(
                     message_id, destination, made_at, fields, position=self._last_position, is_untried=True
                 )
@@ -148,17 +165,34 @@ class NotificationOutbox:
             return [*alarm.routes]
         return [destination for name in entry.told.splitlines() for destination in self.book.list_current(name)]
 
-    def _get_fields(self, entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:
-        fields = _build_fields(entry, details)
-        if (alarm := self._alarms.get(str(entry.alarm))) is not None:
-            fields |= {name: alarm.fields[name] for name in _REGISTRY_FIELDS}
-        return fields
+    def _list_versions(
+        self, entry: AlarmRecord, details: Mapping[str, str]
+    ) -> Iterator[tuple[Destination, AlarmRecord, dict[str, str]]]:
+        """Yield each destination, the alarm as that destination may see it, and the fields of that version."""
+        alarm = self._alarms.get(str(entry.alarm))
+        summaries = (entry.summaries or {}) | (alarm.summaries if alarm else {})
+        has_lost_start = alarm is None and entry.changed_at is not None
+        first_fields = {name: alarm.fields[name] for name in _REGISTRY_FIELDS} if alarm else {}
+        fields = _build_fields(entry, details) | first_fields
+
+        for destination in self._list_destinations(entry):
+            if destination.receiver in summaries and (entry.device or entry.site):
+                version = _summarize(entry, summaries[destination.receiver])
+                yield destination, version, _build_fields(version, {})
+            elif self.book[destination].selector is None:
+                yield destination, entry, fields
+            elif has_lost_start:
+                # By now, the registry may describe another customer's device. The start may also have been a summary.
+                version = _redact(entry) if entry.kind == RuleKind.THRESHOLD else _summarize(entry, entry.rule)
+                yield destination, version, _build_fields(version, {})
+            else:
+                version = _redact(entry)
+                yield destination, version, _build_fields(version, details) | first_fields
 
     def list_routes(self, entries: Iterable[AlarmRecord]) -> Iterator[tuple[Receiver, dict[str, str]]]:
         """Yield the settings of each destination of each alarm, with the fields that its address may contain."""
         for entry in entries:
-            fields = self._get_fields(entry, {})
-            for destination in self._list_destinations(entry):
+            for destination, _, fields in self._list_versions(entry, {}):
                 yield self.book[destination], fields
 
     def _store(self, message: Notification, **columns: Any) -> None:
@@ -271,6 +305,17 @@ def _get_position(row: Mapping[str, Any]) -> int:
 
 def _get_destination(row: Mapping[str, Any]) -> Destination:
     return Destination(row["receiver"], row.get("destination") or "")
+
+
+def _redact(entry: AlarmRecord) -> AlarmRecord:
+    """Return the alarm as a limited viewer sees it. Its site stays, because its receivers were chosen at that site."""
+    row = redact_alarm(msgspec.structs.asdict(entry))
+    columns = ("text", "subject", "reading", "stream", "value", "bound", "reason")
+    return msgspec.structs.replace(entry, **{column: row[column] for column in columns})
+
+
+def _summarize(entry: AlarmRecord, text: str) -> AlarmRecord:
+    return msgspec.structs.replace(_redact(entry), device="", site="", reading="", text=text, subject=text)
 
 
 def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:

@@ -119,4 +119,4 @@ def _describe_bus(gateway: str, first: Occurrence, names: list[str]) -> Occurren
 
     rule = replace(first.alarm, text=f"{{name}}: {subject} ({{examples}}, ...)")
     fields = {"watched": first.reading, "count": str(len(names)), "examples": ", ".join(names[:_NAMED_MAX])}
-    return replace(first, alarm=rule, device=gateway, reading=first.device, more=fields)
+    return replace(first, alarm=rule, device=gateway, reading=first.device, more=fields, silent_children=tuple(names))

@@ -152,4 +152,6 @@ def _digest_condition(rule: AlarmRule) -> str:
     settings: list[object] = [source, rule.watches.patterns, limits, timing]
     if rule.equals or rule.holds is False:
         settings += [rule.equals, rule.holds]
+    if rule.is_negated:
+        settings.append("not_equals")
     return hashlib.sha256(msgspec.json.encode(settings)).hexdigest()[:16]

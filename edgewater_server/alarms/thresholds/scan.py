@@ -148,4 +148,4 @@ class TableScan:
         key = row["device"], row["name"], self._stream
         first = us_to_datetime(max(earliest_us, 0))
         low, high = (math.inf, -math.inf) if isinstance(value, str) else (value, value)
-        return not matters(NewValues(key, low, high, value in self._values.watched_texts, first))
+        return not matters(NewValues(key, low, high, self._values.is_watched_text(row["name"], value), first))

@@ -20,10 +20,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from edgewater_server.alarms.definition.config_types import AlarmRule
+from edgewater_server.alarms.definition.config_types import AlarmRule, is_unavailable
 from edgewater_server.alarms.occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
 from edgewater_server.alarms.timeline import ZERO, Era
-from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 
 __all__ = ["Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
 
@@ -49,6 +48,8 @@ class SeriesRules(NamedTuple):
     low: float
     high: float
     equals: frozenset[float | str]
+    normal: frozenset[float | str] | None
+    """The values that all rules with `not_equals` accept, or None if there is no such rule."""
     has_state: bool
 
     @classmethod
@@ -60,17 +61,28 @@ class SeriesRules(NamedTuple):
             low, high = math.inf, -math.inf
 
         equals = _NO_VALUES
-        if values := [value for rule in alarms for value in rule.equals]:
+        if values := [value for rule in alarms if not rule.is_negated for value in rule.equals]:
             equals = frozenset(values)
-        return cls(alarms, timed, low, high, equals, any(rule.is_state for rule in alarms))
+
+        normal = None
+        if accepted := [frozenset(rule.equals) for rule in alarms if rule.is_negated]:
+            normal = frozenset.intersection(*accepted)
+        return cls(alarms, timed, low, high, equals, normal, any(rule.is_state for rule in alarms))
 
     def is_triggered_by(self, value: float | str) -> bool:
+        if self.normal is not None and value not in self.normal and not is_unavailable(value):
+            return True
         return value in self.equals or not (isinstance(value, str) or self.low <= value <= self.high)
 
     def may_be_triggered(self, low: float, high: float, has_watched_text: bool) -> bool:
         """Return True if a rule may be triggered by values with this summary."""
         if low < self.low or high > self.high:
             return True
+        if self.normal is not None:
+            # Even between two normal numbers, there may have been another one.
+            may_have_other_number = low < high or (low == high and low not in self.normal)
+            if has_watched_text or may_have_other_number:
+                return True
         if not self.equals:
             return False
         return has_watched_text or any(isinstance(value, float) and low <= value <= high for value in self.equals)
@@ -215,8 +227,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         if is_triggered and not run.raised:
             run.set_trigger(alarm, value)
 
-        is_unavailable = not is_triggered and isinstance(value, str) and value.lower() in UNAVAILABLE_TEXTS
-        if is_unavailable and run.raised and alarm.has_call:
+        is_missing = not is_triggered and is_unavailable(value)
+        if is_missing and run.raised and alarm.has_call:
             return None  # A leak sensor that drowns must not open the valve again.
 
         is_cleared = alarm.is_cleared_by(value)
@@ -233,7 +245,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
 
         if run.over is None:
             run.over = at
-            run.reason = UNAVAILABLE if is_unavailable else None
+            run.reason = UNAVAILABLE if is_missing else None
         if run.raised and at < (run.get_end_time(alarm) or at):
             return None  # `ends_after` is still running.
         return self._end_run(alarm, run.over, self.era, run.reason)

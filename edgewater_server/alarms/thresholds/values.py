@@ -74,13 +74,29 @@ class ValueReader:
     def set_state_rules(self, rules: list[AlarmRule]) -> None:
         """Read texts too for the readings and columns of these rules."""
         self.state_names = defaultdict[str, set[str]](set)
+        self._watched_texts: set[str] = set()
+        self._normal_texts: dict[str, set[str]] = {}
+        """The texts that all rules with `not_equals` accept, by the name of their reading or column."""
         for rule in rules:
             self.state_names[rule.stream].add(rule.reading)
-        self.watched_texts = {value for rule in rules for value in rule.equals if isinstance(value, str)}
+            texts = {value for value in rule.equals if isinstance(value, str)}
+            if rule.is_negated:
+                self._normal_texts[rule.reading] = texts & self._normal_texts.get(rule.reading, texts)
+            else:
+                self._watched_texts |= texts
+
+    def is_watched_text(self, name: str, value: float | str) -> bool:
+        """Return True if `value` is a text that may trigger a rule on the reading `name`."""
+        if not isinstance(value, str):
+            return False
+        return value in self._watched_texts or (name in self._normal_texts and value not in self._normal_texts[name])
 
     def format_range_columns(self) -> str:
         """Return the aggregates `low`, `high` and `has_watched_text`. Without numbers, the range is empty."""
-        is_watched = _format_membership("r.text", self.watched_texts)
+        is_watched = _format_membership("r.text", self._watched_texts)
+        for name, texts in self._normal_texts.items():
+            is_normal = _format_membership("r.text", texts)
+            is_watched += f" OR (r.name = {quote_literal(name)} AND r.text IS NOT NULL AND NOT ({is_normal}))"
         return f"""coalesce(min(r.value), 'inf'::DOUBLE) AS low, coalesce(max(r.value), '-inf'::DOUBLE) AS high,
             coalesce(bool_or({is_watched}), false) AS has_watched_text"""
 

@@ -13,17 +13,12 @@ from itertools import islice
 from typing import Any
 
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
+from edgewater_server.alarms.redaction import redact_alarm
 from edgewater_server.alarms.table import ALARMS, LISTED_MAX, remove_start_time
 from lake.devices.registry import read_registry
 from lake.internal_snapshot import InternalSnapshot
 
 __all__ = ["list_open_alarms", "list_visible_alarms", "restrict_alarms"]
-
-_SOMEBODY = "an operator"
-_STATE_COLUMNS = ("alarm", "state", "rule", "kind", "severity", "device")
-_TIME_COLUMNS = ("changed_at", "since", "until", "confirmed", "closed", "muted_until")
-_DETAIL_COLUMNS = ("text", "subject", "reading", "stream", "value", "bound")
 
 
 def list_visible_alarms(
@@ -69,7 +64,7 @@ def restrict_alarms(
         else:
             is_visible = row["kind"] == RuleKind.NO_DATA and _get_group(row) in get_own_groups()
         if is_visible:
-            yield _redact(row)
+            yield redact_alarm(row)
 
 
 def _get_group(row: Mapping[str, Any]) -> tuple[str, str]:
@@ -86,21 +81,3 @@ def _list_own_groups(snapshot: InternalSnapshot, visible: frozenset[str]) -> set
         groups = own if device in visible else foreign
         groups.update((key.removeprefix("label."), value) for key, value in entry.values.items())
     return own - foreign
-
-
-def _redact(row: Mapping[str, Any]) -> dict[str, Any]:
-    alarm = dict.fromkeys(row) | {column: row.get(column) for column in (*_STATE_COLUMNS, *_TIME_COLUMNS)}
-    alarm["told"] = ""
-    alarm["site"] = "" if row["device"] else row["site"]  # A device may have had another customer's site then.
-    alarm["reason"] = f"closed by {_SOMEBODY}" if row.get("closed_by") else row.get("reason")
-    for column in ("confirmed_by", "closed_by"):
-        alarm[column] = _SOMEBODY if row.get(column) else None
-
-    if row["kind"] not in (RuleKind.THRESHOLD, RuleKind.NO_DATA):
-        # A query can return anything, and a problem names all the devices on which it began together.
-        text = f"{row['device']}: {row['rule']}"
-    elif is_bus_alarm(row["device"], row["reading"] or ""):
-        text = f"{row['device']}: devices behind it are silent"
-    else:
-        return alarm | {column: row.get(column) for column in _DETAIL_COLUMNS}
-    return alarm | {"text": text, "subject": text, "reading": ""}

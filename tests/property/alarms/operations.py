@@ -44,6 +44,7 @@ class Rule:
     ends_below: int | None = None
     for_s: int = 0
     equals: tuple[int | str, ...] = ()
+    is_negated: bool = False
     holds: bool | None = None
     times: tuple[int, int] | None = None
     ends_after_s: int = 0

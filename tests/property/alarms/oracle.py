@@ -102,6 +102,8 @@ def replay_limit(rule: Rule, readings: list[Reading], now_s: int) -> list[Period
         for value in arrived:
             is_compared = not rule.equals and not isinstance(value, str)
             is_bad = value > rule.above if is_compared else value in rule.equals
+            if rule.is_negated:
+                is_bad = not is_bad and str(value).lower() not in ("unavailable", "unknown")
             recent.append(is_bad)
             if since_s is None and is_bad:
                 since_s = time_s

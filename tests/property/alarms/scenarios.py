@@ -190,6 +190,7 @@ class _StateGenerator(_Generator):
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
         self._last_number_s = dict.fromkeys(DEVICES, -math.inf)
+        self._has_not_equals = seed % 3 == 0
 
     def generate(self) -> Iterator[op.Operation]:
         yield from (op.Register(device, "heat.kind", "state") for device in DEVICES if self._chance(0.4))
@@ -223,4 +224,5 @@ class _StateGenerator(_Generator):
         if name == "glowing":
             equals = choice((("FAULT",), ("FAULT", "JAM"), ("FAULT", 90), ("unavailable",)))
             rule = replace(rule, equals=equals, above=None, ends_below=None)
+            rule = replace(rule, is_negated=self._has_not_equals and self._chance(0.7))
         return rule

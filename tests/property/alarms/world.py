@@ -200,7 +200,7 @@ def _format_rule(rule: Rule) -> str:
         "ends_after": rule.ends_after_s and f"{rule.ends_after_s}s",
         "above": rule.above,
         "ends_below": rule.ends_below,
-        "equals": rule.equals,
+        "not_equals" if rule.is_negated else "equals": rule.equals,
         "holds": rule.holds,
         "times": rule.times and "{} of {}".format(*rule.times),
     } | {

@@ -138,6 +138,13 @@ def test_table_without_positions_raises_each_alarm_once_despite_restarts_and_odd
     assert len(motor.texts()) == 3
 
 
+def test_retraction_names_the_table_and_does_not_blame_readings(motor: Motor) -> None:
+    motor.edit(ROUGH + 'for = "2m"\n')
+    for minutes, rms in ((0, 3.0), (2, 3.0), (1, 1.0)):
+        motor.send_result(motor.first + timedelta(minutes=minutes), rms)
+    assert motor.texts()[-1] == "Retracted, by late or recomputed rows of vibration: motor: rms 3, above 2"
+
+
 @pytest.mark.extended
 def test_erased_device_gets_no_alarm_from_its_former_rows(motor: Motor) -> None:
     assert motor.send(rms=3.0) == ["raised"]

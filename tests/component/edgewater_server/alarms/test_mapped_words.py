@@ -65,6 +65,12 @@ def test_warning_names_the_number_exactly_if_the_decoder_stores_one_that_the_rul
         assert f"stores as {number:g} " in warnings["r"]
 
 
+def test_not_equals_warns_that_it_fires_for_the_mapped_word(tmp_path: Path) -> None:
+    file = write_settings(tmp_path, BOILERS, STOPPED.replace("equals", "not_equals"))
+    warning = "alarm 'r' also fires for 'stopped', which mapping m stores as 0 (add 0 to `not_equals`)"
+    assert check_mapped_words(AlarmConfig(file), file) == {"r": warning}
+
+
 @pytest.mark.parametrize(("column_type", "warnings"), [("float64", {"r": WARNING}), ("string", {})])
 def test_column_loses_the_word_unless_it_has_texts(tmp_path: Path, column_type: str, warnings: dict[str, str]) -> None:
     mapping = BOILERS + f'stream = "boilers"\ncolumns = {{ pump = "{column_type}" }}'

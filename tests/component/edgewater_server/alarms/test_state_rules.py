@@ -14,11 +14,14 @@ from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.thresholds.values import read_latest_times
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT
+from lake.tables.staging import PositionUpdate
+from lake.user_transactions.commit import publish_all
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
 from tests.component.edgewater_server.alarms.thresholds.test_rules import alarms
 
 RULE = '[[alarms]]\nname = "stoppage"\nreading = "mode"\nfor = "5m"\nto = "me"\n'
 FAULT = RULE + 'equals = "FAULT"\n'
+NOT_OK = RULE + 'not_equals = "OK"\n'
 LIMIT = RULE + "above = 1.5\n"
 
 
@@ -45,8 +48,13 @@ def list_warnings(stack: AlarmSetup) -> list[str]:
 
 
 @pytest.mark.parametrize("stream", ["", "presses"])
-def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, stream: str) -> None:
-    stack = AlarmSetup(tmp_path, FAULT + (f'stream = "{stream}"\n' if stream else ""))
+@pytest.mark.parametrize(
+    "rule",
+    [FAULT, NOT_OK, pytest.param(RULE + "not_equals = 0\n", marks=pytest.mark.extended)],
+    ids=["equals", "not a text", "not a number"],
+)
+def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, stream: str, rule: str) -> None:
+    stack = AlarmSetup(tmp_path, rule + (f'stream = "{stream}"\n' if stream else ""))
     stack.process.run_once()
     since = send(stack, "FAULT", 20, stream)
     assert stack.texts() == ["press: mode is FAULT"]
@@ -63,6 +71,49 @@ def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, st
     assert (coverage.text, coverage.warning) == ("on 1 device", "")
     key = "press", "mode", stream
     assert read_latest_times(snapshot, [key], since, with_text=True) == {key: since}
+
+
+def test_not_equals_finds_a_number_between_two_normal_ones(tmp_path: Path) -> None:
+    stack = AlarmSetup(tmp_path, RULE + "not_equals = [0, 2]\n")
+    first, since, until = (send(stack, value, minutes_ago) for value, minutes_ago in ((0, 30), (1, 20), (2, 10)))
+    assert alarms(stack, "since, until") == [(since, until)]
+
+    (replayed,) = backtest_rules(stack.lake, stack.process.rules, lambda _: {}, first, {})
+    assert (replayed.since, replayed.until) == (since, until)
+
+
+def test_not_equals_sees_an_uncommitted_text_that_another_rule_accepts(tmp_path: Path) -> None:
+    lenient = RULE.replace("stoppage", "lenient") + 'not_equals = ["OK", "IDLE"]\n'
+    stack = AlarmSetup(tmp_path, NOT_OK + lenient)
+    at = send(stack, "OK", 30) + timedelta(minutes=10)
+    publish_all(stack.lake)
+
+    rows = []
+    for offset, value in enumerate(["OK", "IDLE"], start=1):
+        origin = {"device": "press", "ts": at, "received_at": at, "epoch": 1, "seq": 100_000 + offset, "row": 0}
+        rows.append(origin | {"name": "mode", "value": value})
+        position = PositionUpdate(
+            job="readings",
+            partition=0,
+            origin_transaction=0,
+            offset=offset,
+            topic_id="",
+            last_record_crc=None,
+            state=b"",
+        )
+        assert stack.lake.expose_uncommitted({"readings_text": pa.Table.from_pylist(rows, READINGS_TEXT)}, [position])
+        stack.process.run_once()
+    assert alarms(stack, "rule, state") == [("stoppage", "raised")]
+
+
+def test_edit_from_equals_to_not_equals_applies_to_the_last_value(tmp_path: Path) -> None:
+    stack = AlarmSetup(tmp_path, RULE + 'equals = "OK"\n')
+    since = send(stack, "E17", 20)
+    stack.process.close()
+
+    stack.file.write_text(stack.file.read_text().replace("\nequals", "\nnot_equals"))
+    stack.start_service().run_once()
+    assert alarms(stack, "since, state") == [(since, "raised")]
 
 
 def test_alarm_with_a_call_stays_open_while_its_reading_is_unavailable(tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ class World:
         self.folder, self.clock = folder, ManualClock()
         self.timeline = Timeline(self.clock)
         self.lake = open_commits(folder / "lake", create=True)
-        self.tracker = SimpleNamespace(open={}, muted={})
+        self.tracker = SimpleNamespace(open={}, is_muted=lambda *_: False)
         self.down, self.refused_devices, self.details = {}, set(), {}
         self.tried, self.arrived, self._records, self._unsaved = [], [], {}, []
         self.restart(receivers)
