@@ -84,7 +84,10 @@ def open_job_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -
             f"{name} needs the text column device and the time column ts; "
             "add them, for example with `window_start AS ts`, or use an SQL panel"
         )
-    return JobTable(snapshot, table, limits)
+
+    # If a query gives `ts` as a date, that day begins in the query's own zone.
+    zone = next((entry.timezone for entry in snapshot.catalog if entry.name == name and entry.query), None)
+    return JobTable(snapshot.with_timezone(zone), table, limits)
 
 
 class JobTable:
@@ -111,7 +114,7 @@ class JobTable:
         if devices is not None:
             if not devices:
                 return {}
-            parameters["devices"] = list(devices)
+            parameters["ids"] = list(devices)
 
         buckets = defaultdict(list)
         for row in self._run(sql, parameters):
@@ -130,7 +133,7 @@ class JobTable:
             aggregates.append(f"{_build_figures(f'cell_{index}', is_number=is_number)} AS figures_{index}")
 
         # The planner skips files by these plain conditions, also through a view.
-        conditions = ["ts >= $from", "ts < $to", "device IN $devices" if has_devices else "device IS NOT NULL"]
+        conditions = ["ts >= $from", "ts < $to", "device IN $ids" if has_devices else "device IS NOT NULL"]
         if UNSET_CLOCK in self._schema.names:
             conditions.append(f"{UNSET_CLOCK} IS NULL")
         rows = f"""SELECT device AS device, epoch(ts::TIMESTAMPTZ) AS at_s, {", ".join(cells)}

@@ -43,7 +43,7 @@ class TimeGrid:
 
 
 class JobPanelReader:
-    """Computes one panel that has a `stream`. Its queries run in the zone of `snapshot`, as SQL panels do."""
+    """Computes one panel that has a `stream`. Its bars are the hours, days or months of the zone of `view`."""
 
     def __init__(
         self, snapshot: InternalSnapshot, fleet: Fleet, view: View, grid: TimeGrid, panel: ChartPanel | ValuePanel

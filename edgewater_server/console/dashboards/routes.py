@@ -227,6 +227,10 @@ class _DashboardApi:
 
     async def _query(self, request: DashboardRequest, dashboard_id: str, dashboard: Dashboard) -> dict[str, Any]:
         view = replace(parse_view(request.params, dashboard), timezone=request.timezone)
+        if view.calendar_range is not None:
+            # The view is the key of shared answers, and yesterday's must not be served as today's.
+            start_s, end_s = view.resolve_range(time.time(), request.timezone)
+            view = replace(view, length_s=end_s - start_s, end_s=end_s, calendar_range=None)
 
         def compute(part: Dashboard) -> dict[str, Any]:
             snapshot = self._newest()

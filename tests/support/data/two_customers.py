@@ -12,16 +12,19 @@ import pyarrow as pa
 
 from edgewater.status.brokers import MqttStatus
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
+from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard
-from lake.commits import open_commits
+from lake.commits import Commits, open_commits
 from lake.derived.catalog import CatalogEntry, encode_catalog
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
+from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
+from tests.support.data.registered_jobs import add_step, build_job
 
 __all__ = ["MARKS", "START_S", "write_customers"]
 
@@ -59,6 +62,7 @@ def write_customers(directory: Path, *, has_zebra: bool) -> dict[str, str]:
     with open_commits(directory / "lake", create=True) as lake:
         lake.write(_make_tables(has_zebra) | {ALARMS: _make_alarms(other, has_zebra)})
         update_registry(lake, _OAK_REGISTRY | (_ZEBRA_REGISTRY if has_zebra else {}), _START)
+        _write_results(lake, other, has_zebra)
         stored = [
             create_dashboard(lake, decode_dashboard(json.dumps(document)), f"{other}-admin", _START)
             for document in _make_dashboards(other, has_zebra)
@@ -79,7 +83,14 @@ def _make_tables(has_zebra: bool) -> dict[str, pa.Table]:
         stream.insert(0, {"device": "zebra-1", "rms": _MARKED_VALUE, "picture": b"zebra", "zebra_rpm": 1.0})
         tables["zebra_stream"] = _make_stream(stream[:1])
         tables["ranking"] = pa.table({"device": ["oak-1"], "ts": [_START], "zebra_peers": [b"zebra"]})
-        job = CatalogEntry(name="ranking", job="zebra", job_name="zebra", kind="keyed", reads=("readings",))
+        job = CatalogEntry(
+            name="ranking",
+            job="zebra",
+            job_name="zebra",
+            kind="keyed",
+            reads=("readings",),
+            options={"key": ["device"]},
+        )
         tables["job_catalog"] = encode_catalog([job])
 
     rows = receive_on_time(pa.concat_tables(batches).combine_chunks())
@@ -88,6 +99,19 @@ def _make_tables(has_zebra: bool) -> dict[str, pa.Table]:
     texts = texts.set_column(texts.column_names.index("value"), "value", texts["device"].cast(pa.string()))
     tables |= {"readings": rows, "readings_1m": partials_from(rows), "readings_text": texts}
     return tables | {"vibration": _make_stream(stream)}
+
+
+def _write_results(lake: Commits, other: str, has_zebra: bool) -> None:
+    """Write a job's table with two views. One of them fails with an error that quotes the other customer."""
+    rows = [{"device": "oak-1", "ts": _START, "cost": 3.25, "payer": "0"}]
+    rows.append({"device": f"{other}-1", "ts": _START, "cost": _MARKED_VALUE if has_zebra else None, "payer": other})
+    table = f"{other}_costs"
+    views = {
+        f"{other}_gross": f"FROM {table} SELECT device, ts, 2 * cost AS cost",
+        f"{other}_broken": f"FROM {table} SELECT device, ts, sum(payer::INT) OVER () AS cost",
+    }
+    lake.write({table: pa.Table.from_pylist(rows)})
+    register_job(lake, add_step(build_job(f"{other}_billing", "view", **views), table))
 
 
 def _make_stream(rows: list[dict[str, Any]]) -> pa.Table:
@@ -134,6 +158,15 @@ def _make_dashboards(other: str, has_zebra: bool) -> list[dict[str, Any]]:
         {"kind": "state", "reading": "mode"},
         {"kind": "alarms", "devices": f"oak-1,{other}-1"},
     ]
+    results = [
+        {"kind": "total", "stream": f"{other}_gross", "reading": "cost", "adds_up": True},
+        {"kind": "chart", "stream": f"{other}_costs", "readings": ["cost"], "adds_up": True},
+        {"kind": "chart", "stream": f"{other}_gross", "readings": ["cost"]},
+        {"kind": "gauge", "stream": f"{other}_costs", "reading": "cost", "devices": f"oak-1,{other}-1"},
+        {"kind": "value", "stream": f"{other}_broken", "reading": "cost"},
+        {"kind": "value", "stream": f"{other}_costs", "reading": "missing"},
+        {"kind": "value", "stream": f"{other}_removed", "reading": "cost"},
+    ]
     documents: list[dict[str, Any]] = []
     if has_zebra:
         mixed.append({"kind": "value", "title": "Zebra's level", "reading": "level", "device": "zebra-1"})
@@ -141,6 +174,7 @@ def _make_dashboards(other: str, has_zebra: bool) -> list[dict[str, Any]]:
         documents.append({"name": "Zebra", "panels": plain})
 
     documents.append({"name": "Plain", "shared": True, "panels": plain})
+    documents.append({"name": "Results", "shared": True, "panels": results})
     documents.append({"name": "Mixed", "shared": True, "site": f"{other}-site", "panels": mixed})
     return [{"version": 5, **document} for document in documents]
 
@@ -157,6 +191,8 @@ def _write_status(folder: Path, other: str, has_zebra: bool) -> None:
     count = len(devices)
     StatusFile(folder, "bridge-devices").write(DevicesStatus(known=count, silent=count - 1, devices=devices))
     StatusFile(folder, "bridge").write(BridgeStatus(ready=True, state="running", waiting_for=f"{other}'s topic"))
+    failing: list[Any] = [{"step": f"{other}_step", "batches": 0, "last_error": f"{other} has no price"}]
+    StatusFile(folder, "worker-billing").write(WorkerStatus(ready=True, job=f"{other}_billing", failing=failing))
     unread = {"topic": f"{other}/state", "sender": other, "mapping": "", "broker": "mqtt://server"}
     StatusFile(folder, "mqtt").write(MqttStatus(unread_topics=[unread]))
     alarms = AlarmsStatus(

@@ -28,14 +28,14 @@ from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.routes import LIMITED_PAGES, ROUTES, Audience
 from edgewater_server.console.access.users import ConsoleUsers, set_password
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.dashboards import fleet_summary, pacing
+from edgewater_server.console.dashboards import fleet_summary, pacing, panels
 from edgewater_server.console.devices import device_list
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.file_checksums import DamagedFileError
 from tests.support.data.two_customers import MARKS, START_S, write_customers
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S, until
 
 PASSWORD = "plum kettle north"  # noqa: S105 - for tests
 LIMITS = {"admin": None, "oak": "site=oak", "zebra": "site=zebra-site", "newcomer": "site=nowhere"}
@@ -48,6 +48,7 @@ BY_ID = ["id=oak-1", "id=zebra-1", "id=oak-1~zebra", "id=*", ""]
 BY_DEVICE = ["device=oak-1", "device=zebra-1", "device=", ""]
 SELECTIONS = ["", "device=zebra-1", "device=zebra-2", "site=zebra-site", "devices=oak-1,zebra-1", "devices=x=y"]
 STREAMS = ["stream=vibration", "stream=zebra_stream", "stream=ranking", "stream=edgewater_alarms"]
+RESULTS = ["id=Results", "id=Results&device=zebra-1"]
 QUERIES = {
     **{f"/{name}.html": [""] for name in [*LIMITED_PAGES, "signin"]},
     **{path: [""] for path in ("/", "/assets/{address:path}", "/settings.js", "/api/me")},
@@ -64,8 +65,8 @@ QUERIES = {
     "/api/current-values": [""],
     "/api/selection": ["devices=all", "devices=zebra-1", "devices=label.kind=pump", "devices=x=y"],
     "/api/dashboards": [""],
-    "/api/dashboard": ["id=Mixed", "id=Zebra", ""],
-    "/api/dashboard-data": [*(f"id=Plain&{selection}" for selection in SELECTIONS), "id=Mixed", "id=Zebra"],
+    "/api/dashboard": ["id=Mixed", "id=Results", "id=Zebra", ""],
+    "/api/dashboard-data": [*(f"id=Plain&{selection}" for selection in SELECTIONS), "id=Mixed", "id=Zebra", *RESULTS],
     "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx"],
 }
 """The queries to send to each route that limited viewers may use. The first must succeed."""
@@ -168,6 +169,8 @@ def _settings() -> Iterator[None]:
         patch.setattr(fleet_summary, "NAMES_MAX", 4)  # oak has as many readings.
         for name in ("PAUSE_MIN_S", "PAUSE_MAX_S"):
             patch.setattr(pacing, name, 3600)
+        for name in ("SQL_TIMEOUT_S", "SQL_TOTAL_S"):
+            patch.setattr(panels, name, DEADLINE_S)
         for name in ("CACHE_TTL_S", "CACHE_TTL_MAX_S"):
             patch.setattr(device_list, name, 3600)
         yield
@@ -248,6 +251,8 @@ def test_answers_reveal_nothing_of_another_customer(server: Server, server_witho
         ("/api/current-values", "", "Freezer"),
         ("/api/dashboard-data", "id=Plain", "Freezer is too full"),
         ("/api/dashboard-data", "id=Plain", '"labels": []'),
+        ("/api/dashboard-data", "id=Results", '"total": 6.5'),
+        ("/api/dashboard-data", "id=Results", "The calculation is behind"),
         ("/api/download", "format=xlsx", "oak-1~meter"),
     ],
 )
@@ -277,6 +282,17 @@ def test_failure_of_the_lake_names_no_file(
     monkeypatch.setattr(f"edgewater_server.console.{function}", fail)
     until(lambda: '"error"' in server.read("oak", path, query)[1], what="the error")
     assert not find_marks(server.read("oak", path, query)[1])
+
+
+def test_only_unlimited_users_get_the_names_and_errors_of_jobs(server: Server) -> None:
+    text = server.read("admin", "/api/dashboard-data", "id=Results")[1]
+    assert "Could not convert string 'zebra'" in text
+    assert "zebra has no price" in text
+    assert "zebra_gross" in server.read("admin", "/api/job-columns")[1]
+
+    text = server.read("newcomer", "/api/dashboard-data", "id=Results")[1]
+    assert not find_marks(text)
+    assert "oak-1" not in text
 
 
 def test_limit_follows_the_registry_in_the_next_event_and_request_despite_caches(server: Server) -> None:

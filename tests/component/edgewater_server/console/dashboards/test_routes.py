@@ -102,7 +102,7 @@ def test_editor_saves_renames_exports_imports_and_deletes_and_a_viewer_only_look
 
 
 def test_every_route_needs_a_user_and_every_post_an_editor(tmp_path: Path) -> None:
-    for method, path, _ in list_dashboard_routes(tmp_path, lambda: lake.open(tmp_path).snapshot()):
+    for method, path, _ in list_dashboard_routes(StatusPoller(tmp_path), lambda: lake.open(tmp_path).snapshot()):
         assert get_required_role(method, path) == ("change" if method == "POST" else "look")
 
 
@@ -139,7 +139,7 @@ def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestC
 
 
 def test_dashboard_of_a_newer_release_can_be_exported_and_deleted_but_not_overwritten(page, tmp_path) -> None:
-    newer = {"version": 6, "name": "Later", "pages": []}
+    newer = {"version": 7, "name": "Later", "pages": []}
     row = {"id": "a", "revision": 1, "changed_at": "2026-01-01T00:00:00+00:00", "changed_by": "ben", "name": "Later"}
     rows = pa.Table.from_pylist([{**row, "document": json.dumps(newer)}], store.SCHEMA)
     with lake.open(tmp_path / "lake") as opened:

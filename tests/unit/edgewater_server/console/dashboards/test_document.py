@@ -16,7 +16,7 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("version", [1, 2, 3, 4, 5, 6])
 def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
     assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
@@ -25,7 +25,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 6, "theme": "dark"}, "has version 6, and this release reads up to 5; upgrade"),
+        ({"version": 7, "theme": "dark"}, "has version 7, and this release reads up to 6; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),
@@ -34,6 +34,11 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
         ({"devices": "a" * 2001}, "the limit is 2,000"),
         ({"panels": [{"kind": "alarms", "devices": "colour=red"}]}, r"devices have no 'colour'.*panels\[0\]"),
         ({"panels": [{"kind": "value", "reading": "a", "device": "b", "devices": "c"}]}, "cannot be combined"),
+        ({"range": "last_week"}, "range"),
+        ({"panels": [{"kind": "total", "stream": "costs", "reading": "cost"}]}, r"needs .*adds_up.*panels\[0\]"),
+        ({"panels": [{"kind": "chart", "stream": "cop", "readings": ["cop"], "every": "day"}]}, "needs .*adds_up"),
+        ({"panels": [{"kind": "total", "reading": "cost", "adds_up": True}]}, "needs a `stream`"),
+        ({"panels": [{"kind": "state", "stream": "costs", "reading": "tariff"}]}, "a state cannot"),
         ({"theme": "dark"}, "unknown field `theme`"),
         ({"panels": [{"kind": "map"}]}, r"panels\[0\].kind"),
         ({"panels": [{"kind": "gauge", "reading": "a", "min": 5, "max": 5}]}, "min must be below its max"),
@@ -55,3 +60,17 @@ def test_invalid_or_newer_document_is_rejected_with_the_reason(change: dict[str,
 def test_other_files_are_rejected(text: bytes) -> None:
     with pytest.raises(RejectError, match="not a valid dashboard"):
         decode_dashboard(text)
+
+
+@pytest.mark.parametrize(
+    ("change", "version"),
+    [
+        ({"range": "today"}, 6),
+        ({"panels": [{"kind": "value", "stream": "costs", "reading": "cost"}]}, 6),
+        ({"panels": [{"kind": "total", "reading": "energy", "adds_up": False}]}, 5),
+    ],
+)
+def test_shared_dashboard_gets_version_6_only_for_its_keys(change: dict[str, object], version: int) -> None:
+    dashboard = decode_dashboard(json.dumps({"version": 1, "name": "x", "shared": True, **change}))
+    assert dashboard.version == version
+    assert b"adds_up" not in msgspec.json.encode(dashboard)

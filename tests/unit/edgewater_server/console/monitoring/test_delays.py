@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from edgewater_server.console.monitoring.delays import list_delays
+from edgewater.status.jobs import STOPPED_JOB
+from edgewater_server.console.monitoring.delays import affects_job, list_delays, list_job_delays
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from tests.support.data.statuses import parse_statuses
@@ -36,3 +37,24 @@ def test_only_a_worker_of_the_default_job_delays_readings(
 
     (delay,) = list_delays(build_status_report(observation, None), observation)
     assert delay.get("only_results", False) == only_results
+
+
+@pytest.mark.parametrize("fields", [{"job": "energy", "failing": FAILING}, {"pid": EARLIER_PID}])
+def test_job_that_fails_or_has_not_loaded_its_file_delays_no_other_job(fields: dict[str, Any]) -> None:
+    running = {"at": 1000.0, "pid": os.getpid(), "ready": True, "kind": "worker"}
+    files = {"worker-a": running | fields, "worker-b": running | {"job": "oee"}}
+    services = [{"name": service, "pid": os.getpid(), "restarts": 0} for service in files]
+    files["up"] = running | {"kind": "up", "state": "running", "services": services}
+    observation = StackObservation("data", 1000.0, parse_statuses(files), dict.fromkeys(files, True), {}, {})
+    report = build_status_report(observation, None)
+
+    (delay,) = list_job_delays(report, list_delays(report, observation))
+    assert affects_job(delay, "energy")
+    assert not affects_job(delay, "oee")
+
+
+def test_stopped_job_delays_only_its_own_results() -> None:
+    report: Any = {"warnings": [{"kind": STOPPED_JOB, "job": "energy"}, {"kind": "reading", "job": "oee"}]}
+    (delay,) = list_job_delays(report, [])
+    assert affects_job(delay, "energy")
+    assert not affects_job(delay, "oee")
