@@ -64,7 +64,8 @@ def add_registry_commands(commands: Any) -> None:
         nargs="+",
         metavar="KEY=VALUE",
         help="name, site, owner, position, expected (no: it may be silent), label.NAME, or READING.unit, .low, .high, "
-        ".kind (counter or state), .restarts (of a counter: never or daily); an empty value removes the key",
+        ".kind (counter or state), .restarts (of a counter: never or daily), "
+        ".colors (of states: RUN:green,JAM:red); an empty value removes the key",
     )
     set_parser.add_argument("--new", action="store_true", help="allow a device that has never sent anything")
 

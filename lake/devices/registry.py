@@ -1,7 +1,7 @@
 """The device registry: metadata that users attach to devices, stored in the lake and queryable with SQL.
 
     edgewater_devices   a device's name, site, owner, position, whether it is `expected`, and labels (`label_kind`)
-    edgewater_limits    the unit, kind, restarts and limits of a reading, for one device or for all (`*`)
+    edgewater_limits    the unit, kind, restarts, colors and limits of a reading, for one device or for all (`*`)
 
 Both tables hold one partial row per change, and the last value of each column wins. Null means unchanged, and an empty
 string clears a value. The view `devices` has every device that has sent a reading or is registered. The view
@@ -39,6 +39,7 @@ from lake.devices.registry_tables import (
     get_labels,
     limits_schema,
 )
+from lake.devices.state_colours import parse_state_colours
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -62,7 +63,7 @@ __all__ = [
 LABELS_MAX = 100
 _BOOLEAN_WORDS = {"yes": "yes", "true": "yes", "1": "yes", "no": "no", "false": "no", "0": "no"}
 _LABEL = re.compile(r"label\.([a-z][a-z0-9_]{0,40})")
-_READING = re.compile(r"(.{1,128})\.(unit|kind|restarts|low|high)", re.DOTALL)
+_READING = re.compile(r"(.{1,128})\.(unit|kind|restarts|colors|low|high)", re.DOTALL)
 
 
 class UnknownKeyError(RejectError):
@@ -303,6 +304,9 @@ def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str
         return _parse_kind(reading, value)
     if setting == "restarts":
         return _parse_restarts(reading, value)
+    if setting == "colors":
+        parse_state_colours(value)
+        return value
 
     _check_limit(key, value)
     return value
@@ -358,11 +362,13 @@ def _suggest_key(key: str, labels: Iterable[str]) -> str:
     reading, _, setting = key.rpartition(".")
     if reading and reading != "label" and find_closest_name(setting, ["restarts", "resets"], similarity_min=0.8):
         return f"did you mean {reading}.restarts?"
+    if reading != "label" and setting in ("color", "colors", "colour", "colours"):
+        return f"write {reading or 'READING'}.colors=RUN:green,JAM:red"
 
     keys = [*DEVICE_FIELDS, *(f"label.{name}" for name in sorted(labels))]
     if closest := find_closest_name(key, keys, similarity_min=0.6):
         return f"did you mean {closest}?"
     return (
-        f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, kind, restarts, low or high: "
+        f"set {', '.join(DEVICE_FIELDS)}, label.NAME, or a reading's unit, kind, restarts, colors, low or high: "
         "temperature.unit=°C"
     )

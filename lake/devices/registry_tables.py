@@ -28,7 +28,7 @@ __all__ = [
 DEVICES = "edgewater_devices"
 LIMITS = "edgewater_limits"
 DEVICE_FIELDS = ("name", "site", "owner", "position", "expected")
-READING_FIELDS = ("unit", "low", "high", "kind", "restarts")
+READING_FIELDS = ("unit", "low", "high", "kind", "restarts", "colors")
 ALL_DEVICES = "*"
 """A wildcard in place of a device name: the setting applies to every device that has the reading."""
 DEVICE_READINGS = "device_readings"

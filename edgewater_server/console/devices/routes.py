@@ -118,6 +118,8 @@ class DeviceRoutes:
         return values
 
     def _get_series(self, request: DeviceRequest) -> object:
+        from lake.devices.registry import make_metadata_lookup, read_registry
+
         from .device_history import POINTS_MAX, query_series
 
         name = request.params.get("device", "")
@@ -127,6 +129,10 @@ class DeviceRoutes:
 
         snapshot = self._get_snapshot().with_timezone(request.timezone)
         chart = query_series(snapshot, name, start_s, end_s, points, request.reading_names)
+        if "named" in request.params:
+            values = make_metadata_lookup(read_registry(snapshot, name))(name)
+            chart = {**chart, **{key: values[key] for key in ("name", "site") if key in values}}
+
         units = self._devices.get_units(name)
         return {**chart, "units": units} if units else chart
 

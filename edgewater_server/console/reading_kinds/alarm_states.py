@@ -1,4 +1,4 @@
-"""Find the states in which readings have raised an alarm, so that the pages can draw them in the alarm's colour.
+"""Find the states in which readings have raised an alarm, so that the pages can mark them.
 
 Limits: the newest ALARMS_MAX alarms of the period count. An alarm stores its number but not its text, so a text is
 looked up in `readings_text`, and is not found once it has expired there.

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from edgewater_server.console.devices.device_history import READINGS_MAX, choose_step, query_last_values, round_range
 from edgewater_server.console.devices.stream_columns import describe_column
 from lake.devices.reading_settings import ReadingKind, get_counter_restarts, get_reading_kind
+from lake.devices.state_colours import get_state_colours
 from lake.internal_snapshot import InternalSnapshot
 
 from .alarm_states import query_alarm_states
@@ -60,6 +61,9 @@ def query_counters_and_states(
         if not stream:
             for reading, names in query_alarm_states(snapshot, list(histories), period).items():
                 histories[reading]["alarm_states"] = sorted(names)
+        for (_, name), history in histories.items():
+            if colours := get_state_colours(registry_values, stream, name):
+                history["colors"] = colours
         states += [describe_column(registry_values, stream, name) | item for (_, name), item in histories.items()]
 
     more = len(registered) - len(shown)

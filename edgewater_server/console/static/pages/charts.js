@@ -29,7 +29,8 @@ import { changeUrl, useUrlParams } from "../shared/url.js";
 /** @import { Column } from "../shared/table.js" */
 /** @import { TimeRange } from "../shared/time_range.js" */
 /** @typedef {{ device: string, name: string }} Reading */
-/** @typedef {Reading & { unit?: string, buckets: Api.Buckets, line: Line }} History */
+/** @typedef {Reading & { text: string }} Offer */
+/** @typedef {Reading & { label: string, unit?: string, buckets: Api.Buckets, line: Line }} History */
 /** @typedef {Api.Grid & { histories: History[], note?: string }} Charts */
 
 const LINES_MAX = 12;
@@ -52,12 +53,38 @@ function nameReading({ device, name }) {
 }
 
 /**
+ * An offer has the id as well as the name, because names may repeat, and a user may type either.
+ * @param {Api.ListedDevice} device
+ * @returns {Offer[]}
+ */
+function listOffers({ device, readings, register = {} }) {
+  const details = [register.site, device].filter(Boolean).join(", ");
+  const label = register.name ? `${register.name} (${details})` : device;
+  return readings.map((name) => ({ device, name, text: `${label}: ${name}` }));
+}
+
+/**
+ * Return a device's name. If another device of the chart shares it, add the site or else the id, as panels do.
+ * @param {string} device
+ * @param {Api.Series} answer
+ * @param {Api.Series[]} answers
+ */
+function labelDevice(device, { name, site }, answers) {
+  const namesakes = answers.filter((other) => other.name === name);
+  if (!name || namesakes.length === 1) {
+    return name ?? device;
+  }
+  const isAloneAtSite = site && namesakes.filter((other) => other.site === site).length === 1;
+  return `${name} (${isAloneAtSite ? site : device})`;
+}
+
+/**
  * @param {Reading[]} readings
  * @param {TimeRange} range
  * @returns {Promise<Charts>}
  */
 async function loadCharts(readings, range) {
-  const common = Object.entries({ ...resolveNow(range), zone, points: clamp(innerWidth, 100, 800) });
+  const common = Object.entries({ ...resolveNow(range), zone, named: 1, points: clamp(innerWidth, 100, 800) });
   const devices = [...new Set(readings.map(({ device }) => device))];
   /** @type {Api.Series[]} */
   const answers = await Promise.all(
@@ -74,7 +101,8 @@ async function loadCharts(readings, range) {
     // A device whose raw rows are incomplete has minutes where the others have seconds.
     const buckets = answer.step === step ? own : mergeBuckets(own, (at) => Math.floor(at / step) * step);
     const unit = new Map(Object.entries(answer.units ?? {})).get(reading.name);
-    return { ...reading, unit, buckets, line: lineFromBuckets(buckets, from, style) };
+    const label = labelDevice(reading.device, answer, answers);
+    return { ...reading, label, unit, buckets, line: lineFromBuckets(buckets, from, style) };
   });
   return { from, to, step, histories, note };
 }
@@ -85,15 +113,17 @@ async function loadCharts(readings, range) {
  * @returns {Column<History & { total: Api.Buckets }>[]}
  */
 function buildColumns(cursorAt, onRemove) {
-  const label = (/** @type {History} */ { device, name, line }) => html`
-    <span class="line">${swatch(line.style)}<span>${deviceLink(device)} ${soft(safeText(name))}</span></span>
+  const describeLine = (/** @type {History} */ { device, label, name, line }) => html`
+    <span class="line">${swatch(line.style)}<span>${deviceLink(device, label)} ${soft(safeText(name))}</span></span>
   `;
   const removeButton = (/** @type {History} */ reading) => html`
-    <${Button} class="plain" aria-label="Remove ${nameReading(reading)}" onClick=${() => onRemove(reading)}>Remove<//>
+    <${Button} class="plain" aria-label="Remove ${reading.label}: ${reading.name}" onClick=${() => onRemove(reading)}>
+      Remove
+    <//>
   `;
   const mean = (/** @type {Api.Buckets} */ { sum, count }) => (sum[0] == null ? null : sum[0] / count[0]);
   return [
-    { heading: "Reading", slot: "top-left", cell: label },
+    { heading: "Reading", slot: "top-left", cell: describeLine },
     {
       heading: "At the cursor",
       isNumber: true,
@@ -143,7 +173,7 @@ function ChartsAndTable({ charts, onRemove }) {
     `,
   );
   const overview = useOverview();
-  const shown = rows.map(({ device, line }) => ({ device, label: device, ageS: getShortfall(line.at, charts) }));
+  const shown = rows.map(({ device, label, line }) => ({ device, label, ageS: getShortfall(line.at, charts) }));
   return html`
     <${Warnings} sentences=${overview ? listDeviceDelays(overview, shown) : []} />
     <${Warnings} sentences=${charts.note ? [charts.note] : []} />
@@ -153,20 +183,22 @@ function ChartsAndTable({ charts, onRemove }) {
   `;
 }
 
-/** @param {{ readings: Reading[], offered: Reading[], onType: (text: string) => void }} props */
+/** @param {{ readings: Reading[], offered: Offer[], onType: (text: string) => void }} props */
 function AddForm({ readings, offered, onType }) {
+  const findOffer = (/** @type {string} */ text) =>
+    offered.find((offer) => [offer.text, nameReading(offer)].includes(text.trim()));
   const add = handleSubmit(({ reading: text }, form) => {
-    const reading = offered.find((candidate) => nameReading(candidate) === text.trim());
+    const reading = findOffer(text);
     if (!reading) {
       showToast("No reading has that name. Pick one from the list.");
     } else if (readings.length === LINES_MAX) {
       showToast("A chart can have at most twelve lines. Remove one first.");
     } else {
-      chooseReadings([...readings.filter((other) => nameReading(other) !== text.trim()), reading]);
+      chooseReadings([...readings.filter((other) => nameReading(other) !== nameReading(reading)), reading]);
       form.reset();
     }
   });
-  const search = handleValue((text) => offered.some((reading) => nameReading(reading) === text) || onType(text));
+  const search = handleValue((text) => findOffer(text) || onType(text));
   return html`
     <form class="bar" id="add" onSubmit=${add}>
       <input
@@ -179,7 +211,7 @@ function AddForm({ readings, offered, onType }) {
         autocomplete="off"
         onInput=${search}
       />
-      <datalist id="offered">${offered.map((reading) => html`<option value=${nameReading(reading)} />`)}</datalist>
+      <datalist id="offered">${offered.map(({ text }) => html`<option value=${text} />`)}</datalist>
       <button>Add</button>
     </form>
   `;
@@ -211,14 +243,13 @@ function ChartsPage() {
     .map((device, index) => ({ device, name: names[index] ?? "" }));
   const [typed, setTyped] = useState("");
   /** @type {() => Promise<Api.DeviceList>} */
-  const loadDevices = () => get("devices", { q: typed.replace(":", " "), rows: 12 });
+  const loadDevices = () => get("devices", { q: typed.replace(/[:(),]/g, " "), rows: 12 });
   const list = useRequest(loadDevices, [typed]);
   const load = readings.length ? () => loadCharts(readings, range) : null;
   const charts = useRequest(load, [JSON.stringify([readings, range])], { refreshS: getRefreshInterval(range) });
   useDefaultReadings(list.data?.devices);
 
-  const offered =
-    list.data?.devices.flatMap(({ device, readings: own }) => own.map((name) => ({ device, name }))) ?? [];
+  const offered = list.data?.devices.flatMap(listOffers) ?? [];
   const remove = (/** @type {Reading} */ removed) =>
     chooseReadings(readings.filter((other) => nameReading(other) !== nameReading(removed)));
   const hint =

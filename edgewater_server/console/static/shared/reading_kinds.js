@@ -4,10 +4,7 @@ import { formatDuration, formatValue } from "./numbers.js";
 
 /** @import { Line } from "./lines.js" */
 
-export const ALARM_STYLE = { color: "var(--bad)" };
 export const GUESSED = "rests on a guess";
-/** The colours of lines, without the magenta that would look like an alarm. */
-const COLOURS = [1, 3, 5, 4, 6].map((number) => `var(--line-${number})`);
 const OFF_STATES = ["off", "false"];
 
 /**
@@ -174,23 +171,4 @@ export function isAlarmState(state, { alarm_states: alarmStates = [], low, high 
   }
   const number = Number(state);
   return alarmStates.includes(String(state)) || number < (low ?? -Infinity) || number > (high ?? Infinity);
-}
-
-/**
- * Return the style of each state. In alphabetical order, a state keeps its colour while the range moves.
- * @param {string[]} states
- */
-export function assignStyles(states) {
-  const names = [...new Set(states)].sort();
-  const lit = names.filter((name) => !isOffState(name));
-  const getColour = (/** @type {string} */ name) => {
-    const index = lit.indexOf(name);
-    if (index < 0) {
-      return "var(--edge)";
-    }
-    const colour = COLOURS[index % COLOURS.length];
-    const strength = index < 2 * COLOURS.length ? 55 : 30;
-    return index < COLOURS.length ? colour : `color-mix(in srgb, ${colour} ${strength}%, var(--page))`;
-  };
-  return new Map(names.map((name) => [name, { color: getColour(name) }]));
 }

@@ -1,27 +1,26 @@
 // The timeline of a reading of the kind `state`, with the time that each state lasted.
 
 import { html } from "./preact.js";
-import {
-  ALARM_STYLE,
-  assignStyles,
-  formatTimeInState,
-  getUnknownTime,
-  isAlarmState,
-  joinSteps,
-  nameHeldState,
-} from "./reading_kinds.js";
+import { formatTimeInState, getUnknownTime, isAlarmState, joinSteps, nameHeldState } from "./reading_kinds.js";
+import { getStateColour } from "./state_colours.js";
 import { safeText } from "./text.js";
 import { formatDateAndTime } from "./time.js";
 
-/** @typedef {Map<string, { color: string }>} Styles */
 /** @typedef {{ name: string, seconds: number, color: string }} Share */
 
 const UNKNOWN_COLOUR = "transparent";
+const KEYS_MAX = 12;
 
-/** @param {Api.StateHistory[]} histories */
-export function styleHistories(histories) {
-  const durations = histories.flatMap((history) => history.durations);
-  return assignStyles(durations.map(([state]) => nameHeldState(state, false)));
+/**
+ * Return the items of a legend that several timelines share.
+ * @param {{ name: string, color: string }[]} states They may repeat.
+ */
+export function listStateKeys(states) {
+  const distinct = new Map(states.map((state) => [`${state.name} ${state.color}`, state]));
+  return [...distinct.values()]
+    .slice(0, KEYS_MAX)
+    .sort((a, b) => a.name.localeCompare(b.name))
+    .map(({ name, color }) => html`<li class="key"><span class="swatch" style=${{ color }} />${safeText(name)}</li>`);
 }
 
 /**
@@ -40,16 +39,16 @@ function stackColours(shares, lengthS) {
   return `linear-gradient(to top, ${stops.join(", ")})`;
 }
 
-/** @param {{ history: Api.StateHistory, grid: Api.Grid, styles: Styles, isSwitch?: boolean }} props */
-export function StateTimeline({ history, grid, styles, isSwitch = false }) {
+/** @param {{ history: Api.StateHistory, grid: Api.Grid, isSwitch?: boolean }} props */
+export function StateTimeline({ history, grid, isSwitch = false }) {
   const toPercent = (/** @type {number} */ seconds) => `${(100 * seconds) / (grid.to - grid.from)}%`;
   const listShares = (/** @type {Api.Durations} */ durations, /** @type {number} */ unknownS) => {
     const shares = durations.map(([state, seconds]) => {
       const name = nameHeldState(state, isSwitch);
-      const style = isAlarmState(state, history) ? ALARM_STYLE : styles.get(name);
-      return { name, seconds, color: style?.color ?? UNKNOWN_COLOUR };
+      return { name, seconds, color: getStateColour(state, history.colors), isAlarm: isAlarmState(state, history) };
     });
-    return unknownS ? [...shares, { name: "unknown", seconds: unknownS, color: UNKNOWN_COLOUR }] : shares;
+    const unknown = { name: "unknown", seconds: unknownS, color: UNKNOWN_COLOUR, isAlarm: false };
+    return unknownS ? [...shares, unknown] : shares;
   };
 
   const parts = joinSteps(history.steps).map((step) => {
@@ -58,13 +57,14 @@ export function StateTimeline({ history, grid, styles, isSwitch = false }) {
     const texts = shares.map(({ name, seconds }) => `${name} for ${formatTimeInState(seconds)}`);
     const title = `${formatDateAndTime(step.from)} to ${formatDateAndTime(step.to)}: ${texts.join(", ")}`;
     const place = { left: toPercent(step.from - grid.from), width: toPercent(lengthS) };
-    return html`<span style=${{ ...place, background: stackColours(shares, lengthS) }} title=${title} />`;
+    const style = { ...place, background: stackColours(shares, lengthS) };
+    return html`<span class=${shares.some(({ isAlarm }) => isAlarm) ? "alarming" : ""} style=${style} title=${title} />`;
   });
   const totals = listShares(history.durations, history.unknown_s).map(
-    ({ name, seconds, color }) => html`
+    ({ name, seconds, color, isAlarm }) => html`
       <li>
         <span class="swatch ${color === UNKNOWN_COLOUR ? "unknown" : ""}" style=${{ color }} />
-        <span>${safeText(name)}: </span><span class="ink">${formatTimeInState(seconds)}</span>
+        <span class=${isAlarm ? "bad" : ""}>${safeText(name)}: </span><span class="ink">${formatTimeInState(seconds)}</span>
       </li>
     `,
   );

@@ -99,7 +99,7 @@ export function valueWithUnit(value, unit, limits = []) {
 
 /**
  * The age of a value, unless it is recent. It keeps counting when no updates arrive.
- * A value that `holds` until it changes is no worse for being old.
+ * A value that `holds` until it changes is no worse for being old, so it only says when it was reported.
  * @param {{ at: number | null, holds?: boolean }} props
  */
 export function Age({ at, holds = false }) {
@@ -107,6 +107,9 @@ export function Age({ at, holds = false }) {
   if (age < RECENT_S) {
     return null;
   }
-  const isOld = age >= OLD_S && !holds;
+  const isOld = age >= OLD_S;
+  if (holds) {
+    return isOld && html`<span class="reported soft">reported ${moment(at)}</span>`;
+  }
   return html`<span class="age ${isOld ? "warn" : "soft"}">${isOld && mark("warn")}${formatDuration(age)} old</span>`;
 }

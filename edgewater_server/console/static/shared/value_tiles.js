@@ -24,9 +24,9 @@ export function isBeyond(value, { low, high }) {
  */
 export function Figure({ value, unit, limits, qualifier = "" }) {
   const text = typeof value === "string" ? value : formatValue(value, limits);
-  const characters = Math.max(4, text.length + (unit.length + qualifier.length) * 0.6 + 0.5);
+  const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
   const style = { "--characters": characters };
-  const prefix = qualifier && [html`<small>${qualifier}</small>`, " "];
+  const prefix = qualifier && [html`<small class="qualifier">${qualifier}</small>`, " "];
   return html`<p class="figure" title=${value} style=${style}>${prefix}${valueWithUnit(value, unit, limits)}</p>`;
 }
 
@@ -68,17 +68,17 @@ function LimitBar({ item: { value, low, high, state } }) {
 }
 
 /**
- * One device's part of a panel: the content, and below it the device, the value's age and its limits.
- * @param {{ item: Api.CurrentValue, children: Children }} props
+ * One device's part of a panel: the content, and below it the device, the value's age or `date`, and its limits.
+ * @param {{ item: Api.CurrentValue, date?: Children, children: Children }} props
  */
-export function Tile({ item, children }) {
-  const isOld = useNow() - (item.at ?? Infinity) >= OLD_S;
+export function Tile({ item, date, children }) {
+  const isOld = useNow() - (item.at ?? Infinity) >= OLD_S && !date && !item.is_state;
   return html`
     <li class="${isOutside(item) ? "outside" : ""} ${isOld ? "old" : ""}">
       ${children}
       <p class="about">
         ${deviceLink(item.device, item.label)}
-        <${Age} at=${item.at} />
+        ${date || html`<${Age} at=${item.at} holds=${item.is_state} />`}
         ${describeLimits(item)}
         ${describeAlarm(item)}
       </p>
@@ -88,8 +88,13 @@ export function Tile({ item, children }) {
 
 /** @param {Api.CurrentValue} item */
 export function valueTile(item) {
+  return html`<${ValueTile} key=${item.device} item=${item} />`;
+}
+
+/** @param {{ item: Api.CurrentValue, date?: Children }} props */
+export function ValueTile({ item, date }) {
   return html`
-    <${Tile} key=${item.device} item=${item}>
+    <${Tile} item=${item} date=${date}>
       <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
       <${LimitBar} item=${item} />
     <//>

@@ -7,7 +7,7 @@ import { Plot } from "../../shared/plot.js";
 import { html, useMemo, useState } from "../../shared/preact.js";
 import { zoomTo } from "../../shared/range_picker.js";
 import { isAlarmState, lineFromCounter, lineFromStates } from "../../shared/reading_kinds.js";
-import { StateTimeline, styleHistories } from "../../shared/state_timeline.js";
+import { StateTimeline } from "../../shared/state_timeline.js";
 import { Age, mark, safeText, valueWithUnit } from "../../shared/text.js";
 import { formatDateAndTime } from "../../shared/time.js";
 import { isBeyond } from "../../shared/value_tiles.js";
@@ -58,7 +58,7 @@ export function Reading({ column, grid, alarms }) {
   const onCursor = isCounter ? setCursorAt : undefined;
   const chart =
     "steps" in column && !column.is_numeric
-      ? html`<${StateTimeline} history=${column} grid=${grid} styles=${styleHistories([column])} />`
+      ? html`<${StateTimeline} history=${column} grid=${grid} />`
       : html`<${Plot} label="${title} over time" data=${data} onZoom=${zoomTo} onCursor=${onCursor} />`;
 
   const isOutside = last && ("steps" in column ? isAlarmState(last.value, column) : isBeyond(last.value, column));
@@ -69,7 +69,7 @@ export function Reading({ column, grid, alarms }) {
       <div>
         <h3>${safeText(title)}</h3>
         <p class="now ${isOutside ? "bad" : ""}">${isOutside && mark("bad")}${lastValue}</p>
-        <${Age} at=${last?.at} />
+        <${Age} at=${last?.at} holds=${"steps" in column} />
         ${isCounter && html`<${UseSummary} counter=${column} cursorAt=${cursorAt} />`}
         ${limits.length > 0 && html`<p class="soft small">${limits.length > 1 ? "Limits" : "Limit"}: ${limitTexts}</p>`}
       </div>

@@ -34,7 +34,10 @@ function ValueInput({ name, value, isEditor }) {
   const [, reading, setting] = /^(.+)\.(\w+)$/s.exec(name) ?? [];
   const choices = reading !== "label" && CHOICES.get(setting);
   if (!choices) {
-    return html`<input name=${name} aria-label=${name} defaultValue=${value} readonly=${!isEditor} />`;
+    const example = isEditor && setting === "colors" ? "like RUN:green,JAM:red" : undefined;
+    return html`
+      <input name=${name} aria-label=${name} defaultValue=${value} placeholder=${example} readonly=${!isEditor} />
+    `;
   }
   const options = Object.entries(choices).map(
     ([choice, label]) => html`<option value=${choice} defaultSelected=${choice === value}>${label}</option>`,
@@ -43,16 +46,18 @@ function ValueInput({ name, value, isEditor }) {
 }
 
 /**
- * Return the key `restarts` of each counter. The defaults for all devices also name readings that this one lacks.
+ * Return the key of `setting` for each reading of a `kind`. The defaults also name readings that this device lacks.
  * @param {Record<string, string>} register
  * @param {Api.Device["values"]} values
+ * @param {string} kind
+ * @param {string} setting
  */
-function listRestartsKeys(register, values) {
-  const counterKeys = Object.keys(register).filter((key) => key.endsWith(".kind") && register[key] === "counter");
-  const names = counterKeys.map((key) => key.slice(0, -".kind".length));
+function listSettingKeys(register, values, kind, setting) {
+  const kindKeys = Object.keys(register).filter((key) => key.endsWith(".kind") && register[key] === kind);
+  const names = kindKeys.map((key) => key.slice(0, -".kind".length));
   const isColumn = (/** @type {string} */ name) => name.includes(".");
   const own = names.filter((name) => isColumn(name) || values.some((item) => item.name === name));
-  return own.map((name) => `${name}.restarts`);
+  return own.map((name) => `${name}.${setting}`);
 }
 
 /** @param {{ device: Api.Device, onSaved: () => void }} props */
@@ -64,8 +69,10 @@ export function RegistryForm({ device: { device, register = {}, values }, onSave
   const units = numbers.map(({ name }) => `${name}.unit`);
   const texts = values.filter((item) => typeof item.value === "string").slice(0, UNITS_OFFERED);
   const kinds = [...numbers, ...texts].map(({ name }) => `${name}.kind`);
+  const restarts = listSettingKeys(register, values, "counter", "restarts");
+  const colours = listSettingKeys(register, values, "state", "colors");
   // Sorting puts the settings of each reading together.
-  const others = [...Object.keys(register), ...units, ...kinds, ...listRestartsKeys(register, values)].sort();
+  const others = [...Object.keys(register), ...units, ...kinds, ...restarts, ...colours].sort();
   const keys = [...new Set(["name", "site", "owner", ...others])];
 
   const save = handleSubmit(async (fields, form) => {

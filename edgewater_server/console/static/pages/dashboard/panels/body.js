@@ -4,9 +4,16 @@ import { useLatest } from "../../../shared/hooks.js";
 import { formatFixed } from "../../../shared/numbers.js";
 import { html, useLayoutEffect, useRef } from "../../../shared/preact.js";
 import { describeUrgent } from "../../../shared/value_tiles.js";
+import { matchFigures, matchFiguresByRow } from "./figure_sizes.js";
 
 const TYPE_SCALES = [1, 0.85, 0.72, 0.6, 0.5];
 const LONG_LIST_SCALE = 0.72;
+/** The legends of states, from the most to the least detailed, with the type scales at which they are worth keeping. */
+const LEGENDS = [
+  { legends: "each", scales: [1] },
+  { legends: "shared", scales: [1, 0.85] },
+  { legends: "none", scales: TYPE_SCALES },
+];
 const ROW_SELECTOR = ".rows > li, tbody > tr";
 
 /** @param {Element} element */
@@ -20,19 +27,23 @@ function overflowsDownwards(element) {
 }
 
 /**
- * Shrink the type until everything fits. If that is not enough, hide the last rows, and report how many.
+ * Drop the legends of states and shrink the type until all fits. Failing that, hide the last rows, and report how many.
  * @param {HTMLElement} panel
  * @param {HTMLElement} content
  * @param {(hiddenRows: number) => void} writeNotes
  */
 function fitContent(panel, content, writeNotes) {
   const rows = /** @type {HTMLElement[]} */ ([...content.querySelectorAll(ROW_SELECTOR)]);
-  const setScale = (/** @type {number} */ scale) => panel.style.setProperty("--fit", String(scale));
+  const setScale = (/** @type {number} */ scale) => {
+    panel.style.setProperty("--fit", String(scale));
+    matchFigures([panel]);
+  };
   const isTooTall = () => overflowsDownwards(content) || overflowsDownwards(panel);
   for (const row of rows) {
     row.hidden = false;
   }
   writeNotes(0);
+  panel.dataset.legends = "each";
   if (!document.body.classList.contains("wall")) {
     setScale(1);
     return;
@@ -42,7 +53,14 @@ function fitContent(panel, content, writeNotes) {
       setScale(scale);
       return fits();
     });
-  if (findScale(TYPE_SCALES, () => !isTooTall() && !overflowsSideways(content)) || rows.length < 2) {
+  for (const { legends, scales } of LEGENDS) {
+    panel.dataset.legends = legends;
+    if (findScale(scales, () => !isTooTall() && !overflowsSideways(content))) {
+      return;
+    }
+  }
+
+  if (rows.length < 2) {
     return;
   }
   findScale(
@@ -79,6 +97,7 @@ export function Body({ source, leftOut = 0, urgent = 0, shown = 0, notes = [], c
     const panel = content.current?.closest("section");
     if (panel && content.current) {
       fitContent(panel, content.current, writeNotes);
+      matchFiguresByRow(panel);
     }
   });
   useLayoutEffect(() => fit.current(), [source, leftOut, String(notes)]);

@@ -4,25 +4,27 @@ import { CounterUse } from "../../../shared/counter_use.js";
 import { findPeriod, getValueAt, lineFromBuckets } from "../../../shared/lines.js";
 import { Plot, swatch } from "../../../shared/plot.js";
 import { html, useMemo, useState } from "../../../shared/preact.js";
-import { explainPeriods, lineFromCounter, lineFromStates } from "../../../shared/reading_kinds.js";
-import { StateTimeline, styleHistories } from "../../../shared/state_timeline.js";
+import { explainPeriods, lineFromCounter, lineFromStates, nameHeldState } from "../../../shared/reading_kinds.js";
+import { getStateColour } from "../../../shared/state_colours.js";
+import { listStateKeys, StateTimeline } from "../../../shared/state_timeline.js";
 import { useIsEditor } from "../../../shared/status.js";
 import { Age, mark, safeText, valueWithUnit } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { isBeyond } from "../../../shared/value_tiles.js";
 import { Body, emptyNote } from "./body.js";
+import { hasEnded, rowDate, sumReach } from "./dates.js";
 import { ShowAll } from "./show_all.js";
 
 /** @import { Line } from "../../../shared/lines.js" */
 /** @import { PlotData } from "../../../shared/plot_options.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
 /** @typedef {{ low?: number | null, high?: number | null }} Limits */
-/** @typedef {{ label: string, unit: string, measuredUntil: number | null, counter?: Api.Counter }} Legend */
+/** @typedef {{ label: string, unit: string, when: Children, counter?: Api.Counter }} Legend */
 /** @typedef {Line & Limits & Legend} LabelledLine */
 /** @typedef {Omit<PlotData, "lines"> & { caption: string, lines: LabelledLine[] }} LabelledPlot */
 
 /**
- * Shows the value under the cursor, or else the last one with its age.
+ * Shows the value under the cursor, or else the last one with its age or date.
  * @param {{ line: LabelledLine, limits?: number[], cursorAt: number | null }} props
  */
 function LegendItem({ line, limits, cursorAt }) {
@@ -38,7 +40,7 @@ function LegendItem({ line, limits, cursorAt }) {
       ${swatch(line.style)}${safeText(line.label || "(no name)")}
       ${figure}
       ${isOutside && html`<span class="unseen">out of limits</span>`}
-      ${cursorAt == null && html`<${Age} at=${line.measuredUntil} />`}
+      ${cursorAt == null && line.when}
     </li>
   `;
 }
@@ -105,6 +107,26 @@ function labelReading({ label, name }, readings) {
 }
 
 /**
+ * Return the age or the date of a line's last value.
+ * @param {ReturnType<typeof listReadings>[number]} reading
+ * @param {Api.ChartResult} result
+ */
+function describeLastTime(reading, result) {
+  if ("steps" in reading) {
+    return null; // A state holds until the end of the range.
+  }
+  if ("bars" in reading) {
+    if (result.is_job_result) {
+      return sumReach(reading.last_at);
+    }
+    return !hasEnded(result) && html`<${Age} at=${reading.last_at} />`;
+  }
+
+  const lastAt = reading.at[reading.at.length - 1];
+  return result.is_job_result || hasEnded(result) ? rowDate(lastAt) : html`<${Age} at=${lastAt + result.step} />`;
+}
+
+/**
  * @param {Api.ChartResult} result
  * @returns {LabelledLine[]}
  */
@@ -112,18 +134,19 @@ function buildLines(result) {
   const readings = listReadings(result);
   const drawn = readings.filter((reading) => !("steps" in reading) || reading.is_numeric);
   return drawn.map((reading, style) => {
-    const legend = { label: labelReading(reading, readings), unit: reading.unit };
+    const legend = {
+      label: labelReading(reading, readings),
+      unit: reading.unit,
+      when: describeLastTime(reading, result),
+    };
     const limits = { low: reading.low, high: reading.high };
     if ("bars" in reading) {
-      const endsEarly = reading.last_at != null && reading.last_at < result.to;
-      const measuredUntil = endsEarly ? reading.last_at : null;
-      return { ...lineFromCounter(reading, style), ...legend, counter: reading, measuredUntil };
+      return { ...lineFromCounter(reading, style), ...legend, counter: reading };
     }
     if ("steps" in reading) {
-      return { ...lineFromStates(reading, style), ...legend, ...limits, measuredUntil: result.to };
+      return { ...lineFromStates(reading, style), ...legend, ...limits };
     }
-    const measuredUntil = reading.at[reading.at.length - 1] + result.step;
-    return { ...lineFromBuckets(reading, result.from, style), ...legend, ...limits, measuredUntil };
+    return { ...lineFromBuckets(reading, result.from, style), ...legend, ...limits };
   });
 }
 
@@ -135,7 +158,7 @@ function buildLines(result) {
 function buildPlots(result) {
   const lines = buildLines(result);
   const getCaption = (/** @type {LabelledLine} */ { unit, counter }) =>
-    counter ? `${unit || "Use"} per ${counter.every}` : unit;
+    counter ? `${unit || (result.is_job_result ? "Sum" : "Use")} per ${counter.every}` : unit;
   return [...new Set(lines.map(getCaption))].map((caption) => {
     const members = lines.filter((line) => getCaption(line) === caption);
     return { caption, limits: findCommonLimits(members), lines: members, from: result.from, to: result.to };
@@ -148,16 +171,19 @@ function buildPlots(result) {
  */
 function TextStates({ result }) {
   const histories = result.states?.filter((history) => !history.is_numeric) ?? [];
-  const styles = styleHistories(histories);
+  const states = histories.flatMap(({ durations, colors }) =>
+    durations.map(([state]) => ({ name: nameHeldState(state, false), color: getStateColour(state, colors) })),
+  );
   const rows = histories.map(
     (history) => html`
       <li>
         <p class="caption">${safeText(labelReading(history, listReadings(result)))}</p>
-        <${StateTimeline} history=${history} grid=${result} styles=${styles} />
+        <${StateTimeline} history=${history} grid=${result} />
       </li>
     `,
   );
-  return rows.length > 0 && html`<ul class="text-states rows">${rows}</ul>`;
+  const legend = html`<ul class="legend state-keys repeated">${listStateKeys(states)}</ul>`;
+  return rows.length > 0 && html`<ul class="text-states rows">${rows}</ul>${rows.length > 1 && legend}`;
 }
 
 /**

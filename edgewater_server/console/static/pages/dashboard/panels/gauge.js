@@ -3,6 +3,7 @@
 import { clamp, formatValue } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
 import { Figure, Tile } from "../../../shared/value_tiles.js";
+import { rowDate } from "./dates.js";
 import { getDialRange } from "./dial.js";
 import { DeviceList } from "./value.js";
 
@@ -41,7 +42,7 @@ function Dial({ panel, value, item: { low, high } }) {
 /** @param {{ panel: Api.Panel, result: Api.ValuesResult }} props */
 export function GaugePanel({ panel, result }) {
   const renderItem = (/** @type {Api.CurrentValue} */ item) => html`
-    <${Tile} key=${item.device} item=${item}>
+    <${Tile} key=${item.device} item=${item} date=${result.is_job_result && rowDate(item.at)}>
       ${typeof item.value === "number" && html`<${Dial} panel=${panel} value=${item.value} item=${item} />`}
       <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
     <//>

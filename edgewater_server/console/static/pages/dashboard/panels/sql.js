@@ -1,17 +1,19 @@
 // The panel with the result of a query: as a table, a chart, bars, or one number.
 
-import { formatFixed, formatValue } from "../../../shared/numbers.js";
+import { formatFixed, formatTicks, formatValue } from "../../../shared/numbers.js";
 import { swatch } from "../../../shared/plot.js";
 import { describeStyle } from "../../../shared/plot_options.js";
 import { html, useMemo } from "../../../shared/preact.js";
 import { buildQueryPlots, coverTimes } from "../../../shared/query_plots.js";
 import { Table } from "../../../shared/table.js";
-import { deviceLink, safeText } from "../../../shared/text.js";
+import { Age, deviceLink, safeText } from "../../../shared/text.js";
 import { now, zone } from "../../../shared/time.js";
 import { Figure } from "../../../shared/value_tiles.js";
+import { chooseTicks } from "./bar_scale.js";
 import { Body, emptyNote } from "./body.js";
 import { makeCellFormat, parseNumber } from "./cells.js";
 import { Plots } from "./chart.js";
+import { hasEnded, rowDate } from "./dates.js";
 
 /** @import { Column } from "../../../shared/table.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
@@ -77,8 +79,9 @@ function BarsView({ result, notes }) {
   const labelIndexes = [...columns.keys()].filter((index) => !valueIndexes.includes(index));
   const formats = columns.map((_, index) => makeCellFormat(result, index, zone));
   const numbers = rows.flatMap((row) => valueIndexes.map((index) => parseNumber(row[index]) ?? 0));
-  const lowest = Math.min(0, ...numbers);
-  const toPercent = (/** @type {number} */ length) => `${(100 * length) / (Math.max(0, ...numbers) - lowest || 1)}%`;
+  const ticks = chooseTicks(numbers);
+  const [lowest] = ticks;
+  const toPercent = (/** @type {number} */ length) => `${(100 * length) / (ticks[ticks.length - 1] - lowest)}%`;
 
   const bar = (/** @type {string} */ text, /** @type {number} */ style) => {
     const value = parseNumber(text);
@@ -94,8 +97,15 @@ function BarsView({ result, notes }) {
     return html`<li>${safeText(label)}${valueIndexes.map((index, style) => bar(row[index], style))}</li>`;
   });
   const keys = valueIndexes.map((index, style) => html`<li>${swatch(style)}${safeText(columns[index].name)}</li>`);
+  const tickLabels = formatTicks(ticks).map((text) => html`<span>${text}</span>`);
   return html`
-    <${RowsBody} result=${result} notes=${notes}><ul class="legend">${keys}</ul><ul class="bars rows">${items}</ul><//>
+    <${RowsBody} result=${result} notes=${notes}>
+      <ul class="legend">${keys}</ul>
+      <div class="bars" style=${{ "--steps": ticks.length - 1 }}>
+        <p class="scale caption" aria-hidden="true">${tickLabels}</p>
+        <ul class="rows">${items}</ul>
+      </div>
+    <//>
   `;
 }
 
@@ -120,7 +130,8 @@ function buildPlots(result, usesRange, isBars) {
       const label = plots.length > 1 ? `${line.name} ${plot.name}`.trim() : line.name || plot.name;
       // A row's time is often the start of a bucket, and the bucket that is still open is often left out.
       const [before, last = before] = line.at.slice(-2);
-      return { ...line, label, unit: "", measuredUntil: now() - last > 2 * (last - before) ? last : null };
+      const age = now() - last > 2 * (last - before) && html`<${Age} at=${last} />`;
+      return { ...line, label, unit: "", when: usesRange && hasEnded(result) ? rowDate(last) : age };
     });
     return { caption: plot.name, lines, isBars, ...span };
   });

@@ -2,15 +2,9 @@
 
 import { formatDuration } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
-import {
-  ALARM_STYLE,
-  assignStyles,
-  isAlarmState,
-  isOffState,
-  isUnavailable,
-  nameHeldState,
-} from "../../../shared/reading_kinds.js";
-import { StateTimeline } from "../../../shared/state_timeline.js";
+import { isAlarmState, isOffState, isUnavailable, nameHeldState } from "../../../shared/reading_kinds.js";
+import { getStateColour } from "../../../shared/state_colours.js";
+import { listStateKeys, StateTimeline } from "../../../shared/state_timeline.js";
 import { Age, deviceLink, safeText } from "../../../shared/text.js";
 import { formatDateAndTime } from "../../../shared/time.js";
 import { describeAlarm } from "../../../shared/value_tiles.js";
@@ -19,6 +13,7 @@ import { ShowAll } from "./show_all.js";
 import { buildSegments, nameState } from "./timeline.js";
 
 /** @import { Segment } from "./timeline.js" */
+/** @typedef {{ name: string, color: string, isAlarm: boolean }} Look */
 
 const LISTED_STATES_MAX = 12;
 
@@ -28,13 +23,14 @@ function describeSegment({ from, to, state, kind }) {
   return `${words[kind]}: ${formatDateAndTime(from)}, for ${formatDuration(to - from)}`;
 }
 
-/** @param {{ segments: Segment[], grid: Api.Grid, styles: Map<string, object> }} props */
-function Timeline({ segments, grid, styles }) {
+/** @param {{ segments: Segment[], grid: Api.Grid, looks: Map<string, Look> }} props */
+function Timeline({ segments, grid, looks }) {
   const toPercent = (/** @type {number} */ seconds) => `${(100 * seconds) / (grid.to - grid.from)}%`;
   const parts = segments.map((segment) => {
     const place = { left: toPercent(segment.from - grid.from), width: toPercent(segment.to - segment.from) };
-    const style = { ...place, ...(segment.kind !== "mixed" && styles.get(segment.state)) };
-    return html`<span class=${segment.kind} style=${style} title=${describeSegment(segment)} />`;
+    const look = segment.kind === "mixed" ? undefined : looks.get(segment.state);
+    const classes = `${segment.kind} ${look?.isAlarm ? "alarming" : ""}`;
+    return html`<span class=${classes} style=${{ ...place, color: look?.color }} title=${describeSegment(segment)} />`;
   });
   const summary = segments.slice(-LISTED_STATES_MAX).map(describeSegment).join("; ") || "No state in this time range";
   return html`<div class="timeline" role="img" aria-label=${summary}>${parts}</div>`;
@@ -75,40 +71,34 @@ export function StatePanel({ result }) {
   const isSwitch = values.every(isOnOrOff);
   const getName = (/** @type {Api.CurrentValue} */ item, /** @type {number | string | null} */ state) =>
     item.history ? nameHeldState(state?.toString() ?? null, isSwitch) : nameState(state, isSwitch);
-  const styles = assignStyles(values.flatMap((item) => listStates(item).map((state) => getName(item, state))));
   const known = { ...result, to: Math.min(result.to, result.at) };
   const timelines = values.map((item) =>
     item.history ? [] : buildSegments(getBuckets(item, result), known, isSwitch),
   );
   const kinds = new Set(timelines.flat().map(({ kind }) => kind));
 
-  // Rules and limits differ between devices, so a state may be an alarm on only some of them.
-  const stylesByRow = values.map((item) => {
-    const own = new Map(styles);
-    for (const state of listStates(item)) {
-      if (isAlarmState(state, item)) {
-        own.set(getName(item, state), ALARM_STYLE);
-      }
-    }
-    return own;
-  });
-  const hasAlarms = stylesByRow.some((own) => [...own.values()].includes(ALARM_STYLE));
-  const calmNames = values.flatMap((item) =>
-    listStates(item)
-      .filter((state) => !isAlarmState(state, item))
-      .map((state) => getName(item, state)),
+  const looksByRow = values.map((item) =>
+    [...new Set(listStates(item))].map((state) => ({
+      name: getName(item, state),
+      color: getStateColour(state, item.colors),
+      isAlarm: isAlarmState(state, item),
+    })),
   );
+  const hasAlarms = looksByRow.flat().some(({ isAlarm }) => isAlarm);
 
   const rows = values.map((item, index) => {
-    const own = stylesByRow[index];
+    const looks = new Map(looksByRow[index].map((look) => [look.name, look]));
     const state = item.value == null ? nameState(null, isSwitch) : getName(item, item.value);
-    const isOff = isOffState(state) || !styles.has(state);
+    const look = looks.get(state);
+    const isOff = !look || (isOffState(state) && look.color === getStateColour("off"));
     const timeline = item.history
-      ? html`<${StateTimeline} history=${item.history} grid=${result} styles=${own} isSwitch=${isSwitch} />`
-      : html`<${Timeline} segments=${timelines[index]} grid=${result} styles=${own} />`;
+      ? html`<${StateTimeline} history=${{ ...item, ...item.history }} grid=${result} isSwitch=${isSwitch} />`
+      : html`<${Timeline} segments=${timelines[index]} grid=${result} looks=${looks} />`;
     return html`
       <li key=${item.device}>
-        <p><span class="lamp ${isOff ? "off" : ""}" style=${own.get(state)} /><strong>${safeText(state)}</strong></p>
+        <p class=${look?.isAlarm ? "bad" : ""}>
+          <span class="lamp ${isOff ? "off" : ""}" style=${{ color: look?.color }} /><strong>${safeText(state)}</strong>
+        </p>
         <p class="about">
           ${deviceLink(item.device, item.label)}
           <${Age} at=${item.at} holds=${Boolean(item.history)} />
@@ -118,15 +108,11 @@ export function StatePanel({ result }) {
       </li>
     `;
   });
-  const keys = [...styles]
-    .filter(([state]) => calmNames.includes(state))
-    .slice(0, LISTED_STATES_MAX)
-    .map(([state, style]) => html`<li><span class="swatch" style=${style} />${safeText(state)}</li>`);
   const content = html`
     <ul class="state-rows rows">${rows}</ul>
-    <ul class="legend">
-      ${values.some((item) => !item.history) && keys}
-      ${hasAlarms && html`<li><span class="swatch" style=${ALARM_STYLE} />alarm state</li>`}
+    <ul class="legend state-keys ${values.every((item) => item.history) ? "repeated" : ""}">
+      ${listStateKeys(looksByRow.flat())}
+      ${hasAlarms && html`<li><span class="swatch alarming" />alarm state</li>`}
       ${kinds.has("mixed") && html`<li><span class="swatch mixed" />changing</li>`}
       ${kinds.has("held") && html`<li>pale: no report</li>`}
       <li class="end">${formatDateAndTime(result.from)} to ${formatDateAndTime(result.to)}</li>

@@ -1,0 +1,29 @@
+// A job's row and a range that has ended do not get worse with time, so they have a date in place of an age.
+
+import { html } from "../../../shared/preact.js";
+import { formatDate, formatDateAndTime, formatMinute, RECENT_S } from "../../../shared/time.js";
+
+/** @param {{ to: number, at: number }} result */
+export function hasEnded({ to, at }) {
+  return to < at - RECENT_S;
+}
+
+/**
+ * A row of midnight usually stands for a day or a month, so its time is left out.
+ * @param {number | null} at
+ */
+export function rowDate(at, prefix = "") {
+  if (at == null) {
+    return null;
+  }
+  const date = formatMinute(at) === "00:00" ? formatDate(at) : formatDateAndTime(at);
+  return html`<span class="date">${prefix}${date}</span>`;
+}
+
+/**
+ * Say how far the rows of a sum reach.
+ * @param {number | null} lastAt
+ */
+export function sumReach(lastAt) {
+  return rowDate(lastAt, "last entry ");
+}
