@@ -144,8 +144,8 @@ class CoverageMeter:
             coverages[rule.name] = coverage
 
         watched = {name: coverage.watched for name, coverage in coverages.items()}
-        for name, warning in check_reach(rules, watched, self._devices).items():
-            coverages[name].warning = coverages[name].warning or warning
+        for rule_name, warning in check_reach(rules, watched, self._devices).items():
+            coverages[rule_name].warning = coverages[rule_name].warning or warning
         return coverages
 
     def _update_indexes(self, snapshot: InternalSnapshot, rules: Iterable[AlarmRule]) -> None:
