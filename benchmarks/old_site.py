@@ -4,7 +4,7 @@
     python benchmarks/old_site.py --folder KEPT --only queries dashboards
     python benchmarks/old_site.py --quick
 
-The site has two production lines (see `support/history.py`), the jobs of docs/recipes/shifts.md, the view of
+The site has two production lines (see `support/history.py`), jobs like docs/recipes/shifts.md, the view of
 `edgewater init`, a stored step and a `key=` step. Each phase gets a copy of it. The phase `logs` has lakes of its own,
 with the logs of that many days (see `support/commit_history.py`).
 

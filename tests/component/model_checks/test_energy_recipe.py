@@ -146,7 +146,7 @@ def test_recipe_and_a_stored_counter_give_the_truth_after_late_rows_and_retentio
 )
 def test_only_the_released_recipe_counts_the_12_kwh_after_a_restart(tmp_path, recipe, last_shift):
     lines = [line.split(",") for line in RECIPE["meter.csv"].splitlines()[1:]]
-    readings = [(datetime.fromisoformat(time), float(value)) for time, value in lines if value.isdecimal()]
+    readings = [(datetime.fromisoformat(time), float(value)) for time, value, _ in lines if value.isdecimal()]
 
     with open_commits(tmp_path / "lake", create=True) as data_lake:
         register_job(data_lake, load_job(tmp_path, recipe))
@@ -171,7 +171,7 @@ def test_day_and_a_refresh_read_none_of_a_long_history(tmp_path, monkeypatch):
             run_until_idle(SqlEngine(data_lake, SystemClock()))
 
         snapshot = data_lake.snapshot()
-        for table, time in (("readings", "ts"), ("meter_totals", "ts"), ("energy_by_hour", "hour")):
+        for table, time in (("readings", "ts"), ("meter_totals", "ts"), ("meter_hours", "ts")):
             assert destroy_files_before(snapshot, table, time, recent[0][0]) >= len(old) - 1, table
 
         def read_day(day):
@@ -182,8 +182,8 @@ def test_day_and_a_refresh_read_none_of_a_long_history(tmp_path, monkeypatch):
         data_lake.write({"readings": to_readings(live)})
         assert (read_day(date(2026, 6, 30)), read_day(end.date())) == (48, 26)
         run_until_idle(engine)
-        progress = data_lake.snapshot().progress.read_progress("energy_by_hour")
-        assert (progress.error, data_lake.snapshot().rows("energy_by_hour")) == ("", len(readings) - 1)
+        progress = data_lake.snapshot().progress.read_progress("meter_hours")
+        assert (progress.error, data_lake.snapshot().rows("meter_hours")) == ("", len(readings) - 1)
 
         destroy_files_before(data_lake.snapshot(), "meter_totals", "ts", end)
         assert (read_day(date(2026, 6, 30)), read_day(end.date())) == (48, 26)

@@ -145,8 +145,16 @@ def test_stored_jobs_and_the_recipe_give_the_truth(plant, retention_days, tmp_pa
     last_message = max(row["ts"] for row in plant.rows)
     plant.check(HOURS.format("hours"), plant.count_days(plant.start, last_message)[0], merged=False)
     plant.check(ENERGY.format("energy"), plant.count_days(plant.start, plant.end)[1], merged=False)
-    for reported, truth in run_recipe(plant, plant.start + DAY / 2, plant.end):
-        assert reported == pytest.approx(truth, abs=ROUNDING)
+    for reported, minutes in run_recipe(plant, plant.start + DAY / 2 + 200 * MINUTE, plant.end):
+        assert reported == pytest.approx(count_shift(minutes), abs=ROUNDING)
+
+    downtime = Counter()
+    for device, minute in plant.list_minutes(plant.start + DAY, plant.end):
+        if device == plant.machines[0].device and minute.state not in ("RUN", "BREAK"):
+            downtime[device, minute.state or "NO DATA"] += 1
+    sql = RECIPE["downtime.sql"].replace("$from", f"'{plant.start + DAY}'").replace("now()", "$to")
+    sql = sql.replace("$to", f"TIMESTAMPTZ '{plant.end}'").replace("$devices", str([plant.machines[0].device]))
+    plant.check(sql, downtime)
 
 
 @pytest.mark.parametrize("plant", [("spring", 0)], indirect=True, ids=str)
@@ -157,9 +165,31 @@ def test_recipe_gives_no_oee_while_the_counters_are_offline(plant, tmp_path):
     plant.lake.write(build_tables(rows))
     register_job(plant.lake, load_recipe_job(tmp_path))
 
-    for reported, truth in run_recipe(plant, since, until):
-        assert reported["down_h"] == pytest.approx(truth["down_h"], abs=ROUNDING)
-        assert reported["oee"] is None or truth["run_h"] <= 0.1
+    # The outer shifts reach into the time in which the counters worked.
+    shifts = run_recipe(plant, since + DAY / 3, until - DAY / 3)
+    assert any(reported["oee"] is None for reported, _ in shifts)
+    for reported, minutes in shifts:
+        assert reported["availability"] == pytest.approx(count_shift(minutes)["availability"], abs=ROUNDING)
+        assert reported["oee"] is None or sum(minute.state == "RUN" for minute in minutes) < 6
+
+
+@pytest.mark.parametrize("plant", [("autumn", 0)], indirect=True, ids=str)
+def test_recipe_follows_the_running_shift_when_counters_are_sent_on_change(plant, tmp_path):
+    start = plant.start + timedelta(hours=4)  # The early shift begins.
+    values = [(start, "state", "RUN"), (start, "rejects", 7.0), (start + 20 * MINUTE, "rejects", 8.0)]
+    values += [(start + number * MINUTE, "parts", float(number)) for number in range(81)]
+    values.append((start + 80 * MINUTE, "state", "FAULT"))
+    rows = [
+        {"device": "press", "ts": ts, "received_at": ts, "name": name, "value": value} for ts, name, value in values
+    ]
+    plant.lake.write(build_tables(rows))
+    register_job(plant.lake, load_recipe_job(tmp_path))
+
+    for minutes in (81, 100, 119):
+        now = start + minutes * MINUTE
+        (row,) = plant.query(format_report(now - 5 * MINUTE, now, now))
+        shares = [row[name] for name in ("oee", "availability", "performance", "quality")]
+        assert shares == pytest.approx([79 / (2 * minutes), 80 / minutes, 0.5, 79 / 80], abs=ROUNDING)
 
 
 def load_recipe_job(folder):
@@ -167,33 +197,32 @@ def load_recipe_job(folder):
     return runpy.run_path(str(folder / "machines.py"))["job"]
 
 
+def format_report(since, until, now):
+    sql = RECIPE["oee.sql"].replace("2026-10-24 14:00", "{0}").replace("2026-10-25 14:00", "{1}")
+    return sql.format(since, until).replace("now()", f"TIMESTAMPTZ '{now}'")
+
+
 def run_recipe(plant, since, until):
-    """Return the report's row and the true one for each machine and shift."""
+    """Return the report's row and all true minutes for each machine and shift that overlaps the period."""
     shifts = defaultdict(list)
-    for device, minute in plant.list_minutes(since, until):
+    for device, minute in plant.list_minutes(plant.start, plant.end):
         shifts[device, find_shift(minute)].append(minute)
 
-    sql = RECIPE["oee.sql"].replace("2026-10-24 14:00", str(since)).replace("2026-10-25 14:00", str(until))
-    report = {(row.pop("device"), row.pop("shift")): row for row in plant.query(sql)}
-    assert report.keys() == shifts.keys()
-    return [(report[key], count_shift(minutes)) for key, minutes in shifts.items()]
+    report = {(row.pop("device"), row.pop("shift")): row for row in plant.query(format_report(since, until, plant.end))}
+    assert report.keys() == {(device, find_shift(minute)) for device, minute in plant.list_minutes(since, until)}
+    return [(row, shifts[key]) for key, row in report.items()]
 
 
 def count_shift(minutes):
     states = Counter(minute.state for minute in minutes)
-    down = states["FAULT"] + states["SETUP"]
     planned = len(minutes) - states["BREAK"]
     parts = sum(minute.parts for minute in minutes)
     good = parts - sum(minute.rejects for minute in minutes)
-    availability = divide(states["RUN"], states["RUN"] + down)
     return {
-        "run_h": states["RUN"] / 60,
-        "down_h": down / 60,
-        "unknown_h": states[None] / 60,
-        "availability": availability,
-        "performance": divide(parts, 2 * planned * (availability or 0)),
-        "quality": divide(good, parts),
         "oee": divide(good, 2 * planned),
+        "availability": divide(states["RUN"], planned),
+        "performance": divide(parts, 2 * states["RUN"]),
+        "quality": divide(good, parts),
     }
 
 

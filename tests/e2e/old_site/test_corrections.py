@@ -69,7 +69,7 @@ def test_correction_of_the_whole_year_is_refused_and_the_earliest_one_names_what
     assert site.truth.today - day_of(datetime.fromisoformat(earliest)) in (29 * DAY, 30 * DAY, 31 * DAY)
 
     preview = site.run(*command, earliest, status=1).stdout
-    assert {"invoices", "spikes", "hourly_parts", "daily_temperatures"} <= list_unchanged_tables(preview)
+    assert {"invoices", "spikes", "hourly_counts", "daily_temperatures"} <= list_unchanged_tables(preview)
     assert "warning: this leaves a step in the counter energy" in preview
 
 

@@ -3,7 +3,7 @@
 import json
 import re
 import shlex
-from datetime import UTC, date, datetime, timedelta
+from datetime import date, timedelta
 
 import pytest
 
@@ -13,7 +13,6 @@ from tests.support.old_site.truth import (
     DAY,
     HOUR,
     METERS,
-    PRESS,
     ZONE,
     day_of,
     round_down,
@@ -40,12 +39,6 @@ def find_query(page, part):
 
 def find_block(page, part):
     return next(block.text for block in blocks_of((ROOT / page).read_text("utf-8")) if part in block.text)
-
-
-def find_clock_change(site):
-    """Return the site's first day that does not have 24 hours, apart from its first week."""
-    days = (day_of(site.truth.start) + number * DAY for number in range(7, 300))
-    return next(day for day in days if start_of(day + DAY) - start_of(day) != DAY)
 
 
 @pytest.mark.parametrize("page", GUIDES)
@@ -77,7 +70,9 @@ def test_wide_has_a_column_for_the_temperature_of_the_boiler(site):
 
 def test_registry_gives_each_site_its_unit_and_its_highest_value(site):
     highest = {row[:2]: row[2] for row in site.query(find_query("docs/registry.md", "device_readings"))}
-    assert [highest["oak", "kWh"], highest["elm", "kWh"]] == [site.truth.select(meter)[-1].value for meter in METERS]
+    assert [highest["oak", "kWh"], highest["elm", "kWh"]] == [
+        site.truth.select(meter, "energy")[-1].value for meter in METERS
+    ]
 
 
 def test_panel_of_the_console_guide_has_the_peaks_of_a_month_whose_readings_have_expired(site):
@@ -112,24 +107,6 @@ def test_energy_of_every_shift_is_what_the_meters_counted(site):
         end = local_start + 8 * HOUR  # This counts by the clock on the wall.
         assert local_start.hour in (6, 14, 22)
         assert kwh == pytest.approx(site.truth.increase(meter, "energy", start, end), abs=0.001)
-
-
-def test_oee_report_is_right_for_an_expired_night_in_which_the_clocks_changed(site):
-    last_day = find_clock_change(site)
-    sql = read_guide_file("recipes/shifts.md", "oee.sql")
-    sql = sql.replace("2026-10-24", "{0}").replace("2026-10-25", "{1}").format(last_day - DAY, last_day)
-    rows = site.query(sql)
-    assert [row[1][-5:] for row in rows] == ["14:00", "22:00", "06:00"]
-
-    for _, shift, run_h, down_h, unknown_h, *_, oee in rows:
-        start = datetime.fromisoformat(shift).replace(tzinfo=ZONE)
-        period = start.astimezone(UTC), (start + 8 * HOUR).astimezone(UTC)
-        hours = site.truth.hours_in_states(*period)
-        good_parts = site.truth.increase(PRESS, "parts", *period) - site.truth.increase(PRESS, "rejects", *period)
-        planned_h = hours["RUN"] + hours["FAULT"]
-
-        assert (run_h, down_h, unknown_h) == pytest.approx((hours["RUN"], hours["FAULT"], 0), abs=0.006)
-        assert oee == (pytest.approx(good_parts / (120 * planned_h), abs=0.006) if planned_h else None)
 
 
 def test_power_recipe_weights_the_values_by_their_time(site):

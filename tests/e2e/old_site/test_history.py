@@ -18,7 +18,8 @@ def test_tables_agree_with_the_truth(site, name):
 def test_rows_that_missed_their_invoice_are_listed_as_late(site):
     since = site.truth.end - 20 * DAY
     late = site.query("SELECT device, count(*) FROM invoices_late WHERE name = 'energy' GROUP BY ALL ORDER BY ALL")
-    delayed = [row for row in site.truth.select(METERS[0], start=since) if row.received_at - row.ts > OUTAGE / 2]
+    readings = site.truth.select(METERS[0], "energy", start=since)
+    delayed = [row for row in readings if row.received_at - row.ts > OUTAGE / 2]
 
     assert [device for device, _ in late] == [*METERS]
     assert late[0][1] >= len(delayed) > 0

@@ -102,13 +102,13 @@ def _check_views_with_macros(site: OldSite) -> None:
     expected = {
         (meter, day): site.truth.increase(meter, "energy", start_of(day), start_of(day + DAY))
         for meter in METERS
-        for day in {day_of(reading.ts) for reading in site.truth.select(meter)}
+        for day in {day_of(reading.ts) for reading in site.truth.select(meter, "energy")}
     }
     assert {(meter, day): kwh for meter, day, kwh in rows} == pytest.approx(expected, abs=0.001)
 
 
 def _check_stored_macro(site: OldSite) -> None:
-    rows = site.query("SELECT hour, parts FROM hourly_parts")
+    rows = site.query("SELECT window_start, increase FROM parts")
     readings = site.truth.select(PRESS, "parts")
     first_hour = round_down(readings[0].ts, HOUR)
     hours = [first_hour + number * HOUR for number in range((readings[-1].ts - first_hour) // HOUR + 1)]

@@ -50,7 +50,7 @@ _ALARM_PASSES = 2
 def build_site(folder: Path, *, days: int = 400, interval_s: int = 5400, seed: int = 0) -> OldSite:
     """Create the project in `folder`, with a history that ends now. Each series has a value every `interval_s`."""
     truth = Truth(datetime.now(UTC).replace(microsecond=0), days, timedelta(seconds=interval_s), seed)
-    project.write_project(folder)
+    project.write_project(folder, truth.tariff_day)
     # An excursion is announced only within a day, so a stride ends after each.
     ages = {days - 3, *range(_LONG_STRIDE_DAYS, days, _LONG_STRIDE_DAYS), *HOT_AGES, _CLEAN_UP_AGE}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import date
 from pathlib import Path
 
 from tests.support.old_site.truth import (
@@ -207,9 +208,10 @@ def read_guide_file(page: str, title: str) -> str:
     return next(block.text for block in blocks if block.title == title)
 
 
-def write_project(folder: Path) -> None:
+def write_project(folder: Path, tariff_day: date) -> None:
     files = {"edgewater.toml": SETTINGS, "heat.py": _HEAT, "billing.py": _BILLING, "watch.py": _WATCH}
     files |= {title: read_guide_file(page, title) for title, page in _GUIDE_JOBS.items()}
+    files["energy.py"] = files["energy.py"].replace("2026-03-30", str(tariff_day))
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
         (folder / name).write_text(text, "utf-8")

@@ -89,6 +89,8 @@ class Truth:
     def __init__(self, end: datetime, days: int, interval: timedelta, seed: int) -> None:
         self.start, self.end, self.interval = end - days * DAY, end, interval
         self.today = day_of(end)
+        self.tariff_day = (self.today.replace(day=1) - DAY).replace(day=15)
+        """The prices rose in the middle of last month."""
         self.series: dict[tuple[str, str], list[Reading]] = defaultdict(list)
         """The readings of each device and name in the order of time, whether or not they have expired."""
         self.vibration: list[Reading] = []
@@ -104,6 +106,7 @@ class Truth:
         self._add_imported("cellar", "humidity", self.start, self.start + 2 * DAY)
         self._add_imported("tank", "level", end - 9 * DAY, end - 6 * DAY)
         self._add_inverter()
+        self._add_heat()
         self.series = dict(self.series)
 
     @property
@@ -132,6 +135,16 @@ class Truth:
     def increase(self, device: str, name: str, start: datetime, end: datetime) -> float:
         """Return what a counter has counted in a period, if it rises evenly between its readings."""
         return self._interpolate(device, name, end) - self._interpolate(device, name, start)
+
+    def compute_cost(self, meter: str, start: datetime, end: datetime) -> float:
+        """Return what a meter's energy has cost in a period of whole hours."""
+        cost = 0.0
+        for number in range((end - start) // HOUR):
+            hour = start + number * HOUR
+            day_price, night_price = (0.34, 0.24) if day_of(hour) >= self.tariff_day else (0.30, 0.20)
+            price = day_price if 6 <= hour.astimezone(ZONE).hour < 22 else night_price
+            cost += price * self.increase(meter, "energy", hour, hour + HOUR)
+        return cost
 
     def hours_in_states(self, start: datetime, end: datetime) -> Counter[str]:
         """Return how long the press was in each state. Its last state holds."""
@@ -187,6 +200,13 @@ class Truth:
             for meter in METERS:
                 totals[meter] += self._draw(1, 3)
                 self._add(meter, "energy", ts, totals[meter])
+
+    def _add_heat(self) -> None:
+        """Give the first heat pump a heat meter. The other has none."""
+        total = 9_000.0
+        for ts in self._list_times(7):
+            total += self._draw(4, 10)
+            self._add(METERS[0], "heat", ts, total)
 
     def _add_inverter(self) -> None:
         total = 31_000_000.0
