@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { chooseTicks } from "../../edgewater_server/console/static/pages/dashboard/panels/bar_scale.js";
+import { formatQuantity } from "../../edgewater_server/console/static/shared/numbers.js";
 import { getStateColour } from "../../edgewater_server/console/static/shared/state_colours.js";
 
 test("a common word has its colour in any spelling, unless the user has chosen another", () => {
@@ -22,4 +23,10 @@ test("the scale of bars has round steps and covers zero and all numbers", () => 
   assert.deepEqual(chooseTicks([-12, 61]), [-20, 0, 20, 40, 60, 80]);
   assert.deepEqual(chooseTicks([-3]), [-3, -2, -1, 0]);
   assert.deepEqual(chooseTicks([0]), [0, 1]);
+});
+
+test("an amount of money has cents, and a small price keeps its digits", () => {
+  assert.equal(formatQuantity(278.6376, "€"), "278.64");
+  assert.equal(formatQuantity(278.6376, "kWh"), "278.6");
+  assert.equal(formatQuantity(0.004, "€"), "0.004");
 });

@@ -36,7 +36,7 @@ def test_dashboard_shows_bars_totals_and_steps_and_leaves_out_what_is_unknown(br
     others = [{"kind": "state", "reading": "speed"}, {"kind": "total", "reading": "energy"}]
     open_dashboard(browser, stack, f"{create(stack, *charts, *others)}&{SPAN}")
 
-    wait_for_text(browser, "[data-kind=total]", "at least 20 kWh")
+    wait_for_text(browser, "[data-kind=total]", "at least\n20 kWh")
     wait_for_text(browser, "[aria-label=energy]", "total at least 20 kWh (2 h unknown)")
     wait_for_text(browser, "[data-kind=state]", "unknown")
     wait_for_text(browser, "[aria-label=mode]", "RUN")

@@ -127,3 +127,17 @@ export function formatSize(bytes) {
 export function clamp(number, low, high) {
   return Math.max(low, Math.min(high, number));
 }
+
+/**
+ * Format a value that has a unit. Money has cents, unless a small price or a limit may need more digits.
+ * @param {number | null} value
+ * @param {string | undefined} unit
+ * @param {(number | null)[]} limits
+ */
+export function formatQuantity(value, unit, limits = []) {
+  const isMoney = /^[€$£]$/.test(unit ?? "") && limits.every((limit) => limit == null);
+  if (isMoney && value != null && Math.abs(value) >= 1 && Math.abs(value) < PLAIN_MAX) {
+    return formatFixed(value, 2);
+  }
+  return formatValue(value, limits);
+}

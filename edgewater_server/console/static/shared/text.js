@@ -1,7 +1,7 @@
 // Small pieces of text that most pages have.
 
 import { useNow } from "./hooks.js";
-import { formatDuration, formatValue } from "./numbers.js";
+import { formatDuration, formatQuantity } from "./numbers.js";
 import { html } from "./preact.js";
 import { formatDate, formatMoment, formatSecond, RECENT_S, zone } from "./time.js";
 import { getDeviceUrl } from "./url.js";
@@ -91,7 +91,9 @@ export function moment(at) {
  */
 export function valueWithUnit(value, unit, limits = []) {
   const shown =
-    typeof value === "string" ? safeText(value) : html`<span class="digits">${formatValue(value, limits)}</span>`;
+    typeof value === "string"
+      ? safeText(value)
+      : html`<span class="digits">${formatQuantity(value, unit, limits)}</span>`;
   // A text in place of a number, such as "probe error", has no unit.
   const isWord = typeof value === "string" && Number.isNaN(Number(value));
   return [shown, unit && !isWord && [" ", html`<small>${safeText(unit)}</small>`]];

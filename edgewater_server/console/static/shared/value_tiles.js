@@ -1,7 +1,7 @@
 // The current value of a device's reading with its limits and its alarm, as panels and the overview show it.
 
 import { useNow } from "./hooks.js";
-import { clamp, formatFixed, formatValue } from "./numbers.js";
+import { clamp, formatFixed, formatQuantity, formatValue } from "./numbers.js";
 import { html } from "./preact.js";
 import { Age, deviceLink, mark, OLD_S, safeText, severityMark, valueWithUnit } from "./text.js";
 
@@ -23,7 +23,7 @@ export function isBeyond(value, { low, high }) {
  * @param {{ value: number | string | null, unit: string, limits?: (number | null)[], qualifier?: string }} props
  */
 export function Figure({ value, unit, limits, qualifier = "" }) {
-  const text = typeof value === "string" ? value : formatValue(value, limits);
+  const text = typeof value === "string" ? value : formatQuantity(value, unit, limits);
   const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
   const style = { "--characters": characters };
   const prefix = qualifier && [html`<small class="qualifier">${qualifier}</small>`, " "];
