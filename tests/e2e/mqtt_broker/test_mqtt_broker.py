@@ -41,7 +41,7 @@ def client(broker: Broker, name: str, **options: object) -> MqttClient:
 
 def test_qos_1_messages_arrive_once_and_intact_in_each_publishers_order(broker: Broker) -> None:
     sizes = [1, 100, 127, 128, 16_383, 16_384, 17_000, 200_000]
-    with client(broker, "bridge") as subscriber:
+    with client(broker, "edgewater-bridge") as subscriber:
         subscriber.subscribe("edgewater/batch/+/+")
         publishers = [client(broker, f"device-{number}") for number in range(3)]
         infos = []
