@@ -145,6 +145,8 @@ declare namespace Api {
     step: number;
   }
   interface Series extends Grid {
+    name?: string;
+    site?: string;
     readings: (Buckets & { name: string })[];
     more: number;
     units?: Record<string, string>;
@@ -191,6 +193,7 @@ declare namespace Api {
     max?: number;
   }
   interface StateHistory {
+    colors?: Record<string, string>;
     steps: StateStep[];
     durations: Durations;
     unknown_s: number;
@@ -326,6 +329,8 @@ declare namespace Api {
     error: string;
   }
   interface Reading {
+    is_state?: boolean;
+    colors?: Record<string, string>;
     device: string;
     label: string;
     name: string;

@@ -34,7 +34,7 @@ PANELS = [
     {"kind": "alarms"},
     {"kind": "sql", "title": "Invoices", "sql": "SELECT DISTINCT device FROM readings"},
 ]
-RED, TEAL = "rgb(179, 38, 30)", "rgb(12, 124, 128)"
+RED, GREEN = "rgb(179, 38, 30)", "rgb(46, 163, 88)"
 
 
 def list_devices(site):
@@ -164,7 +164,7 @@ def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(b
         browser.until(f"document.querySelectorAll('[data-kind={kind}] .rows > li').length === 15")
 
     colours = browser.value("[...document.querySelectorAll('.lamp')].map((lamp) => getComputedStyle(lamp).color)")
-    assert colours == [RED] + [TEAL] * 14
+    assert colours == [RED] + [GREEN] * 14
     assert browser.value("$('.board-head').offsetHeight + $('#controls').offsetHeight") < PHONE[1] / 7
 
     select_option(browser, "#range-menu", "Last month")

@@ -83,7 +83,9 @@ function NamesField({ fields: { kind, stream, readings }, change, known }) {
 
   const toggle = (/** @type {string} */ name) => {
     const toggled = chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name];
-    change({ readings: isChart ? toggled : [name] });
+    // That a cost adds up says nothing about the ratio in the next column.
+    const isOtherColumn = chosen.length > 0 && !chosen.includes(name);
+    change({ readings: isChart ? toggled : [name], ...(isOtherColumn && { adds_up: false }) });
     setTyped("");
   };
   const chooseFirst = (/** @type {KeyboardEvent} */ event) => {
