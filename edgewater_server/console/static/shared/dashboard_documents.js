@@ -17,7 +17,7 @@ export const SQL_VIEWS = [
 ];
 
 /** @type {Record<string, TimeRange>} By the value of a document's `range`. */
-const SAVED_RANGES = {
+export const SAVED_RANGES = {
   today: { day: "today" },
   yesterday: { day: "yesterday" },
   this_month: { month: "this" },
@@ -31,18 +31,6 @@ const SAVED_RANGES = {
  */
 export function getSavedRange({ range, last_s: lastS }) {
   return range ? SAVED_RANGES[range] : { last: lastS };
-}
-
-/**
- * Return the keys of a document that opens on `range`.
- * @param {TimeRange} range
- */
-export function toRangeKeys(range) {
-  if ("last" in range) {
-    return { last_s: range.last, range: undefined };
-  }
-  const text = JSON.stringify(range);
-  return { range: Object.keys(SAVED_RANGES).find((name) => JSON.stringify(SAVED_RANGES[name]) === text) };
 }
 
 /** @param {string} name */

@@ -8,10 +8,9 @@ import { countOf } from "../../shared/numbers.js";
 import { html, useRef, useState } from "../../shared/preact.js";
 import { RangePicker } from "../../shared/range_picker.js";
 import { SearchDialog } from "../../shared/search_dialog.js";
-import { safeText } from "../../shared/text.js";
+import { joinWith, safeText } from "../../shared/text.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, changeUrl, useUrlParams } from "../../shared/url.js";
-import { SharedTables } from "./sharing_choice.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { Suggestion } from "../../shared/search_dialog.js" */
@@ -121,6 +120,17 @@ function SharedLink({ name, href }) {
       </div>
     <//>
   `;
+}
+
+/**
+ * Rows are filtered by their device, but only the job's author knows what they were computed from.
+ * @param {{ panels: Api.Panel[] }} props
+ */
+export function SharedTables({ panels }) {
+  const tables = [...new Set(panels.flatMap(({ stream }) => stream ?? []))].sort();
+  const names = tables.map((table) => html`<code>${safeText(table)}</code>`);
+  const warning = "A value that is computed from other devices, such as a share of the fleet, reveals their data too.";
+  return names.length > 0 && html`<p>Customers see their devices' rows of ${joinWith(", ", names)}. ${warning}</p>`;
 }
 
 /** @param {{ id: string, dashboard: Api.Dashboard, onClose: () => void }} props */

@@ -2,7 +2,7 @@
 
 import { submit } from "../../shared/api.js";
 import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/controls.js";
-import { getSavedRange, nameCopy, PANELS_MAX, toRangeKeys } from "../../shared/dashboard_documents.js";
+import { getSavedRange, nameCopy, PANELS_MAX, SAVED_RANGES } from "../../shared/dashboard_documents.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
@@ -13,6 +13,7 @@ import { toDraftSource, useBoard } from "./data.js";
 import { PanelForm } from "./panel_form.js";
 import { SharingChoice } from "./sharing_choice.js";
 
+/** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { PanelActions } from "./arranging.js" */
 /** @import { Selection } from "./data.js" */
 /** @typedef {{ id?: string, revision?: number, dashboard: Api.Dashboard }} Original A new dashboard has no id. */
@@ -155,6 +156,18 @@ function useDraftView(dashboard) {
   /** @type {Selection} */
   const chosen = { device: "", site: "", ...(Object.keys(selection).length ? selection : saved) };
   return { range: range && !("from" in range) ? range : getSavedRange(dashboard), selection: chosen };
+}
+
+/**
+ * Return the keys of a document that opens on `range`.
+ * @param {TimeRange} range
+ */
+function toRangeKeys(range) {
+  if ("last" in range) {
+    return { last_s: range.last, range: undefined };
+  }
+  const text = JSON.stringify(range);
+  return { range: Object.keys(SAVED_RANGES).find((name) => JSON.stringify(SAVED_RANGES[name]) === text) };
 }
 
 /** @param {{ original: Original, onFinish: (id: string | undefined) => void }} props */

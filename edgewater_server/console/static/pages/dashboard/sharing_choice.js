@@ -3,6 +3,7 @@
 import { getPanelTitle } from "../../shared/dashboard_documents.js";
 import { html } from "../../shared/preact.js";
 import { joinWith, safeText } from "../../shared/text.js";
+import { SharedTables } from "./controls.js";
 
 /**
  * @param {string} introduction
@@ -11,17 +12,6 @@ import { joinWith, safeText } from "../../shared/text.js";
 function namePanels(introduction, panels) {
   const titles = panels.map((panel) => safeText(getPanelTitle(panel)));
   return titles.length > 0 && html`<p>${introduction}: ${joinWith(", ", titles)}.</p>`;
-}
-
-/**
- * Rows are filtered by their device, but only the job's author knows what they were computed from.
- * @param {{ panels: Api.Panel[] }} props
- */
-export function SharedTables({ panels }) {
-  const tables = [...new Set(panels.flatMap(({ stream }) => stream ?? []))].sort();
-  const names = tables.map((table) => html`<code>${safeText(table)}</code>`);
-  const warning = "A value that is computed from other devices, such as a share of the fleet, reveals their data too.";
-  return names.length > 0 && html`<p>Customers see their devices' rows of ${joinWith(", ", names)}. ${warning}</p>`;
 }
 
 /** @param {{ dashboard: Api.Dashboard, onChange: (isShared: boolean) => void }} props */
