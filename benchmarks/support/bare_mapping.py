@@ -17,6 +17,8 @@ from typing import Any
 from confluent_kafka import Producer
 
 TIMEOUT_S = 120.0
+CLIENT_ID = "edgewater-mapping-bare"
+"""The embedded broker makes publishers wait only for a service's id."""
 
 
 def _producer(servers: str) -> Any:
@@ -47,7 +49,7 @@ async def _gmqtt(port: int, servers: str, log_topic: str, messages: int) -> None
         producer.produce(log_topic, payload, partition=0, on_delivery=delivered)
 
     MqttPackageHandler._handle_qos_1_publish_packet = handle  # noqa: SLF001 - as above
-    client = Client("bare-gmqtt", clean_session=False)
+    client = Client(f"{CLIENT_ID}-gmqtt", clean_session=False)
     subscribed = asyncio.Event()
     client.on_subscribe = lambda *_: subscribed.set()
     await client.connect("127.0.0.1", port, version=MQTTv311)
@@ -80,7 +82,7 @@ def _paho(port: int, servers: str, log_topic: str, messages: int) -> None:
         producer.produce(log_topic, bytes(message.payload), partition=0, on_delivery=delivered)
 
     client = paho.Client(
-        CallbackAPIVersion.VERSION2, "bare-paho", clean_session=False, protocol=paho.MQTTv311, manual_ack=True
+        CallbackAPIVersion.VERSION2, CLIENT_ID, clean_session=False, protocol=paho.MQTTv311, manual_ack=True
     )
     client.on_message = handle
     client.on_connect = lambda *_: client.subscribe("paho/+/state", 1)

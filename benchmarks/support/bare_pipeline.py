@@ -16,8 +16,8 @@ import msgspec
 import paho.mqtt.client as mqtt
 
 
-def _connect(port: int) -> mqtt.Client:
-    client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, protocol=mqtt.MQTTv311)
+def _connect(port: int, client_id: str = "") -> mqtt.Client:
+    client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id, protocol=mqtt.MQTTv311)
     client.max_inflight_messages_set(200)
     client.connect("127.0.0.1", port)
     client.loop_start()
@@ -61,7 +61,7 @@ def _read(port: int, folder: Path) -> None:
         with lock:
             waiting.append(message.payload)
 
-    client = _connect(port)
+    client = _connect(port, "edgewater-mapping-bare")  # The embedded broker waits only for a service's id.
     client.on_message = received
     client.on_subscribe = lambda *_: print("ready", flush=True)
     client.subscribe([("bare", 1), ("bare/end", 1)])
