@@ -4,7 +4,7 @@ const WORDS_BY_COLOUR = {
   green: "run running ok good normal producing production execute working online healthy heat heating",
   yellow: "idle standby wait waiting ready pause paused hold held",
   orange: "warn warning blocked starved suspended",
-  red: "fault faulted error err alarm fail failed failure down breakdown jam jammed trip tripped estop emergency aborted",
+  red: "fault faulted error alarm fail failed failure down breakdown jam jammed trip tripped estop emergency aborted",
   // "On" is not green, because a smoke detector can be on too.
   blue: "on true 1 open setup changeover cool cooling",
   purple: "maintenance service manual",

@@ -58,13 +58,15 @@ export function StateTimeline({ history, grid, isSwitch = false }) {
     const title = `${formatDateAndTime(step.from)} to ${formatDateAndTime(step.to)}: ${texts.join(", ")}`;
     const place = { left: toPercent(step.from - grid.from), width: toPercent(lengthS) };
     const style = { ...place, background: stackColours(shares, lengthS) };
-    return html`<span class=${shares.some(({ isAlarm }) => isAlarm) ? "alarming" : ""} style=${style} title=${title} />`;
+    const hasAlarm = shares.some(({ isAlarm }) => isAlarm);
+    return html`<span class=${hasAlarm ? "alarming" : ""} style=${style} title=${title} />`;
   });
   const totals = listShares(history.durations, history.unknown_s).map(
     ({ name, seconds, color, isAlarm }) => html`
       <li>
         <span class="swatch ${color === UNKNOWN_COLOUR ? "unknown" : ""}" style=${{ color }} />
-        <span class=${isAlarm ? "bad" : ""}>${safeText(name)}: </span><span class="ink">${formatTimeInState(seconds)}</span>
+        <span class=${isAlarm ? "bad" : ""}>${safeText(name)}: </span>
+        <span class="ink">${formatTimeInState(seconds)}</span>
       </li>
     `,
   );
