@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.old_site.answers import CHECKS, find_billed_days
 from tests.support.old_site.project import ALARM_FILE, INVOICE_FILE, SPIKE_FILE
-from tests.support.old_site.truth import DAY, GATEWAY, METERS, OUTAGE, TOO_HOT
+from tests.support.old_site.truth import BOILER, DAY, GATEWAY, METERS, OUTAGE, TOO_HOT
 
 
 @pytest.mark.parametrize("name", CHECKS)
@@ -33,6 +33,12 @@ def test_each_exported_row_and_each_alarm_was_sent_once(site):
     assert invoices == Counter((device, total) for (device, _), (_, total) in find_billed_days(site).items())
     assert sorted(sent["row"]["value"] for sent in site.read_sent(SPIKE_FILE)) == sorted(spikes)
     assert alarms == {"too hot": len(site.truth.hot_periods()), "too cold": 1}
+
+
+def test_one_rule_told_only_the_customer_who_owns_the_boiler(site):
+    alarms = [(sent["alarm"], sent["device"]) for sent in site.read_sent("oak.jsonl")]
+    assert alarms == [("too hot", BOILER)] * len(site.truth.hot_periods())
+    assert not (site.folder / "elm.jsonl").exists()
 
 
 def test_device_whose_readings_have_all_expired_can_be_named_and_erased(own_site):

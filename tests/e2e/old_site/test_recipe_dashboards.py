@@ -18,7 +18,7 @@ from tests.support.wait import DEADLINE_S, until
 
 PAGE = "recipes/shifts.md"
 ROUNDING = 0.00501
-"""The OEE report has two decimals."""
+"""Costs and the OEE report have two decimals."""
 
 
 def build_oee_dashboard():
@@ -123,8 +123,7 @@ def test_two_customers_see_their_own_cost_for_last_month(site, console, tmp_path
             (amount,) = re.findall(r"([\d.]+)\s*€", text)
             # A month may have ended while the page was loading.
             costs = [site.truth.compute_cost(meter, *period) for period in (month, find_last_month())]
-            decimals = max(len(amount.partition(".")[2]), 1)
-            assert float(amount) in [round(cost, decimals) for cost in costs]
+            assert float(amount) in [pytest.approx(cost, abs=ROUNDING) for cost in costs]
 
             page = browser.value("document.body.innerHTML")
             assert [device for device in METERS if device.partition("~")[2] in page] == [meter]

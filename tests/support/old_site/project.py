@@ -109,7 +109,7 @@ time = "at"
 name = "too hot"
 reading = "temperature"
 above = {TOO_HOT:g}
-to = "log"
+to = ["log", "customer-*"]
 
 [[alarms]]
 name = "too cold"
@@ -134,6 +134,14 @@ to = "service"
 
 [to.log]
 file = "{ALARM_FILE}"
+
+[to.customer-oak]
+file = "oak.jsonl"
+site = "oak"
+
+[to.customer-elm]
+file = "elm.jsonl"
+site = "elm"
 
 [to.erp]
 file = "{INVOICE_FILE}"
