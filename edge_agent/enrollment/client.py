@@ -71,7 +71,8 @@ from edgewater.tls.join_token import JoinToken
 from edgewater.tls.server_check import ServerCheck, create_anonymous_context
 from edgewater.tls.sockets import start_tls
 
-from .openssl import make_key, make_request, sign
+from .keys import make_key, make_request
+from .openssl import sign
 
 __all__ = [
     "RENEW_AT",

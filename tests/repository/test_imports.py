@@ -20,8 +20,8 @@ SERVER_LIBRARIES = ("aiokafka", "cryptography", "deltalake", "duckdb", "faust", 
 IMPORTERS_MAX = {
     # Faust's transport, and its compiled reader of records, which mappings use without loading Faust.
     "aiokafka": {"stream_jobs": 2},
-    # The extra `ca`: the CA, and the controller's signatures and encryption.
-    "cryptography": {"edgewater_server": 2},
+    # The extra `ca`: the CA, and the controller's signatures and encryption. The extra `deploy`: a login's key.
+    "cryptography": {"edgewater_server": 2, "edge_agent": 1},
     "deltalake": {"lake": 1},
     "duckdb": {"lake": 4},
     # The extra `s3`.
@@ -45,7 +45,11 @@ IMPORTERS_MAX = {
 
 ALLOWED_IMPORTERS = {
     "aiokafka": {"stream_jobs/worker/consuming/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
-    "cryptography": {"edgewater_server/ca/x509.py", "edgewater_server/controller/signing.py"},
+    "cryptography": {
+        "edge_agent/enrollment/keys.py",
+        "edgewater_server/ca/x509.py",
+        "edgewater_server/controller/signing.py",
+    },
     "duckdb": {
         "lake/query/engine.py",
         "lake/query/instance_setup.py",
@@ -68,6 +72,7 @@ ALLOWED_IMPORTERS = {
 
 OPTIONAL_IMPORTS = {
     "edge_agent/cli/server_features.py": {"edgewater_server", "lake", "stream_jobs"},
+    "edge_agent/enrollment/keys.py": {"cryptography"},
     "edgewater/file_formats/reading/optional_libraries.py": {"pyarrow", "python_calamine"},
     "edgewater/system/zone_rules.py": {"tzdata"},
 }
