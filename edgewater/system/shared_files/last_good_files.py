@@ -52,20 +52,30 @@ def importing_beside(script: Path, folder: str = "") -> Iterator[None]:
     """Wrap the execution of a user's file: its folder goes on the import path, with the last good modules.
 
     When `up` checks a saved module, the imports inside functions follow the block, so that their errors show too.
+    Raise NameTakenError if an import fails because one of Edgewater's packages hides the user's.
     """
     # A forked process copies more pages if it resolves the folder itself, and more again with `pathlib`.
     folder = folder or os.path.dirname(os.path.realpath(script))
     if folder not in sys.path:
         sys.path.insert(0, folder)
-    if VARIABLE not in os.environ or (copies := locate(modules_path(script))) == modules_path(script):
+
+    try:
+        if VARIABLE not in os.environ or (copies := locate(modules_path(script))) == modules_path(script):
+            yield
+            return
+
+        from .module_copies import check_imports, install_copies
+
+        imports_to_check = install_copies(folder, copies.read_bytes())
         yield
-        return
+        check_imports(imports_to_check)
+    except ImportError as error:
+        from edgewater.import_guard import find_name_conflict
 
-    from .module_copies import check_imports, install_copies
-
-    imports_to_check = install_copies(folder, copies.read_bytes())
-    yield
-    check_imports(imports_to_check)
+        if conflict := find_name_conflict(error.name or ""):
+            # The loaders take the user's line from the traceback.
+            raise conflict.with_traceback(error.__traceback__) from None
+        raise
 
 
 def version_of(source: bytes) -> bytes:

@@ -95,3 +95,33 @@ def test_missing_attribute_without_conflicting_file_is_a_plain_attribute_error()
 
     with pytest.raises(AttributeError, match="module 'lake' has no attribute 'fetch'"):
         _ = lake.fetch  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize(
+    ("command", "file", "statement"),
+    [
+        ("jobs", "stream_jobs/my_queries.py", "from stream_jobs.my_queries import MINE"),
+        ("jobs", "stream_jobs/jobs.py", "from stream_jobs.jobs import MINE"),
+        ("jobs", "lake/__init__.py", "import lake; lake.MINE"),
+        ("functions", "edge_agent/my_sensors.py", "from edge_agent import my_sensors"),
+        ("functions", "edge_agent/my_sensors/tank.py", "import edge_agent.my_sensors.tank"),
+    ],
+)
+def test_import_from_a_conflicting_user_folder_asks_to_rename_it(
+    tmp_path: Path, command: str, file: str, statement: str
+) -> None:
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).write_text("MINE = 7")
+    package = file.partition("/")[0]
+
+    result = run(tmp_path, f"\n{statement}", "-P", "-m", "edgewater", command, "check")
+
+    assert "script.py:2" in result.stderr
+    assert f"{tmp_path / package} has the name of a package" in result.stderr
+    assert f"my_{package}.py" not in result.stderr
+
+
+def test_folder_of_data_is_not_blamed_for_a_failed_import(tmp_path: Path) -> None:
+    (tmp_path / "lake" / "readings").mkdir(parents=True)
+    result = run(tmp_path, "import lake.readings", "-P", "-m", "edgewater", "jobs", "check")
+    assert "No module named 'lake.readings'" in result.stderr
