@@ -10,7 +10,12 @@ from pathlib import Path
 
 from edgewater.system.processes.container import is_container
 
+from .mounts import find_mount
+
 __all__ = ["describe_other_writers"]
+
+_WINDOWS_FILE_SYSTEMS = ("9p", "drvfs", "virtiofs", "cifs", "exfat", "fuseblk", "vboxsf", "vfat")
+"""On these, the mount's options usually set the mode of all files. WSL mounts Windows drives with the first three."""
 
 
 def describe_other_writers(file: Path) -> str:
@@ -43,8 +48,21 @@ def _describe_writers(path: Path) -> str:
         return ""  # In a folder such as /tmp, only the owner of a file can replace it.
     is_shared_with_group = status.st_mode & stat.S_IWGRP and (not _has_private_group(status) or _has_acl(path))
     if status.st_mode & stat.S_IWOTH or is_shared_with_group:
-        return f"other users can write to {subject}; run `chmod go-w {quoted_path}`"
+        return f"other users can write to {subject}; {_advise_on_mode(path)}"
     return ""
+
+
+def _advise_on_mode(path: Path) -> str:
+    mount = find_mount(path)
+    if mount is None or mount.kind not in _WINDOWS_FILE_SYSTEMS or is_container():
+        return f"run `chmod go-w {shlex.quote(str(path))}`"
+
+    # A copy gets its modes through the umask, whereas `mv` would keep them.
+    folder = path.resolve() if path.is_dir() else path.resolve().parent
+    return (
+        "chmod may have no effect on a Windows drive or a shared folder, so work in a copy on Linux's own disk "
+        f"(`cp -r {shlex.quote(str(folder))} ~/`)"
+    )
 
 
 def _get_user_name(uid: int) -> str:

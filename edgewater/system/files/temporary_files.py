@@ -12,11 +12,12 @@ import os
 import tempfile
 from pathlib import Path
 
+from .mounts import find_mount
+
 __all__ = ["choose_large_files_folder"]
 
 _USUAL_FOLDER = "/tmp"  # noqa: S108 - callers create their files with `tempfile`
 _DISK_FOLDER = "/var/tmp"  # noqa: S108 - as above
-_MOUNTS = Path("/proc/self/mounts")
 
 
 def choose_large_files_folder() -> str:
@@ -33,19 +34,5 @@ def choose_large_files_folder() -> str:
 
 @functools.cache
 def _is_in_memory(folder: str) -> bool:
-    try:
-        lines = _MOUNTS.read_bytes().splitlines()
-    except OSError:
-        return False  # Only Linux has this file.
-
-    # Of several mounts at one point, the last is visible.
-    in_memory = {}
-    for line in lines:
-        device, mount_point, kind, *_ = os.fsdecode(line).split(" ")
-        in_memory[Path(mount_point)] = kind in ("tmpfs", "ramfs") or device.startswith("/dev/zram")
-
-    path = Path(folder).resolve()
-    for ancestor in (path, *path.parents):
-        if ancestor in in_memory:
-            return in_memory[ancestor]
-    return False
+    mount = find_mount(Path(folder))
+    return mount is not None and (mount.kind in ("tmpfs", "ramfs") or mount.device.startswith("/dev/zram"))

@@ -5,6 +5,7 @@ The images set EDGEWATER_CONTAINER=1. A container is never guessed, because it o
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 from pathlib import Path
@@ -12,11 +13,16 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
+from edgewater.system.files.mounts import find_mount
 
 __all__ = ["CONTAINER_VARIABLE", "get_stable_hostname", "is_container", "prepare_volume"]
 
 CONTAINER_VARIABLE = "EDGEWATER_CONTAINER"
 _HOSTNAME_FILE = "hostname"
+_DOCKER_DESKTOP_BIND_MOUNT = "fakeowner"
+"""On this file system, two processes can hold the same exclusive `flock` (docker/for-mac#7004)."""
+
+log = logging.getLogger("edgewater.container")
 
 
 def is_container() -> bool:
@@ -27,7 +33,7 @@ def is_container() -> bool:
 def prepare_volume(directory: Path) -> None:
     """In a container, create the data `directory` and record the first host name in it. Elsewhere, do nothing.
 
-    Raise StopError, with advice on mounts, if this user cannot write there.
+    Raise StopError, with advice on mounts, if this user cannot write there. Warn if its locks are unreliable.
     """
     if not is_container():
         return
@@ -41,8 +47,18 @@ def prepare_volume(directory: Path) -> None:
         as_owner = f", or run the container with --user {owner.st_uid}:{owner.st_gid}" if owner.st_uid else ""
         raise StopError(
             f"the container's user {user} cannot write to {existing}, which belongs to user {owner.st_uid}; use a "
-            f"named volume, or run `chown -R {user}` on the mounted folder{as_owner}"
+            "named volume. Except under Docker Desktop, whose bind mounts lack reliable file locks, you can instead "
+            f"run `chown -R {user}` on the mounted folder{as_owner}"
         )
+
+    mount = find_mount(existing)
+    if mount is not None and mount.kind == _DOCKER_DESKTOP_BIND_MOUNT:
+        log.warning(
+            "%s is in a bind mount of Docker Desktop, where file locks are unreliable, so two processes could damage "
+            "the data; use a named volume, such as `-v edgewater:/data`",
+            directory,
+        )
+
     make_folder(directory)
     if not (directory / _HOSTNAME_FILE).exists():
         with open_replacement(directory / _HOSTNAME_FILE, Sync.FILE_AND_FOLDER) as file:

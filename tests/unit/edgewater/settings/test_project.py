@@ -3,6 +3,7 @@
 import grp
 import os
 import pwd
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.settings.project import explain_unused, find_settings_file, read_project_files
+from edgewater.system.files import mounts
 
 FILE = Path("edgewater.toml")
 
@@ -98,6 +100,27 @@ def test_project_is_not_used_if_others_can_write(
 
     assert find_settings_file() == (FILE if is_used else None)
     assert ("chmod go-w" in explain_unused(FILE)) != is_used
+
+
+@pytest.mark.parametrize("kind", ["9p", "virtiofs"])
+def test_advice_for_a_project_on_a_windows_drive_makes_it_usable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    (tmp_path / "mounts").write_text(f"/dev/sdc / ext4 rw 0 0\nC:\\134 {tmp_path}/drive\\040c {kind} rw 0 0\n")
+    monkeypatch.setattr(mounts, "_MOUNTS", tmp_path / "mounts")
+    folder = tmp_path / "drive c" / "plant"
+    folder.mkdir(parents=True)
+    folder.chmod(0o777)
+    FILE.rename(folder / FILE).chmod(0o777)
+    monkeypatch.chdir(folder)
+    assert find_settings_file() is None
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    command = explain_unused(FILE).split("`")[1]
+    subprocess.run(["sh", "-c", command], check=True, umask=0o022)
+
+    monkeypatch.chdir(tmp_path / "plant")
+    assert find_settings_file() == FILE
 
 
 def test_project_of_another_user_is_used_only_in_a_read_only_mount(monkeypatch: pytest.MonkeyPatch) -> None:

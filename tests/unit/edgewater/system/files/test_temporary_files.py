@@ -28,7 +28,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "tmp"))
     monkeypatch.setattr(temporary_files, "_USUAL_FOLDER", str(tmp_path / "tmp"))
     monkeypatch.setattr(temporary_files, "_DISK_FOLDER", str(tmp_path / "var/tmp"))
-    monkeypatch.setattr(temporary_files, "_MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr("edgewater.system.files.mounts._MOUNTS", tmp_path / "mounts")
     temporary_files._is_in_memory.cache_clear()
     return tmp_path
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.settings import AgentSettings, resolve_device_name
+from edgewater.system.files import mounts
 from edgewater.system.processes.container import CONTAINER_VARIABLE, get_stable_hostname, prepare_volume
 
 
@@ -25,3 +26,16 @@ def test_nothing_is_created_outside_a_container(tmp_path: Path, monkeypatch: pyt
     monkeypatch.delenv(CONTAINER_VARIABLE, raising=False)
     prepare_volume(tmp_path / "spool")
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(("kind", "warns"), [("fakeowner", True), ("ext4", False)])
+def test_data_in_a_bind_mount_of_docker_desktop_causes_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, kind: str, warns: bool
+) -> None:
+    (tmp_path / "mounts").write_text(f"overlay / overlay rw 0 0\n/run/host_mark/Users {tmp_path} {kind} rw 0 0\n")
+    monkeypatch.setattr(mounts, "_MOUNTS", tmp_path / "mounts")
+    monkeypatch.setenv(CONTAINER_VARIABLE, "1")
+
+    prepare_volume(tmp_path / "spool")
+
+    assert ("use a named volume" in caplog.text) == warns
