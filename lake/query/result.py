@@ -15,6 +15,7 @@ from typing import Any, Protocol, TextIO
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from edgewater.install_advice import advise_install_package
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
@@ -195,5 +196,5 @@ def _import_optional(package: str) -> Any:
         if error.name != package:
             raise
         raise ModuleNotFoundError(
-            f"this needs {package}, which is not installed: pip install {package}", name=package
+            f"this needs {package}, which is not installed: {advise_install_package(package)}", name=package
         ) from None

@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 
 from edgewater.errors import RejectError
+from edgewater.install_advice import advise_install_package
 
 __all__ = ["EXTENDED_PREFIX", "PRIMITIVE_TYPES", "decode_fields", "encode_fields"]
 
@@ -90,7 +91,8 @@ def _decode_array(dtype: str, shape: list[int], data: bytes) -> Any:
     try:
         numpy = importlib.import_module("numpy")
     except ImportError:
-        raise RejectError("a stored state has values of numpy; install it with `pip install numpy`") from None
+        command = advise_install_package("numpy")
+        raise RejectError(f"a stored state has values of numpy; install it with `{command}`") from None
     if numpy.dtype(dtype).kind not in _NUMPY_KINDS:
         raise RejectError(f"a stored state has an array of the unknown type {dtype}; upgrade Edgewater")
     return numpy.ndarray(shape, dtype, bytearray(data))
