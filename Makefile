@@ -1,4 +1,4 @@
-# Development tasks. Needs Python 3.11 or newer and make, nothing else:
+# Development tasks. Needs Python 3.11 to 3.14 and make, nothing else:
 # `make demo` and `make test` first install what they need into .venv, from the locked requirements.
 
 SHELL := /bin/sh
@@ -7,6 +7,7 @@ BIN := $(VENV)/bin
 DEMO_STAMP := $(VENV)/.installed-demo
 TEST_STAMP := $(VENV)/.installed-test
 STAMP := $(VENV)/.installed
+SYSTEM_PYTHON := /usr/bin/python3
 LOCK := requirements/dev.txt
 DIRECTORY ?=
 MINUTES ?= 5
@@ -27,7 +28,7 @@ unexport PYTHONPATH PYTHONHOME
 # The tests start thousands of processes; without the bytecode cache, each would recompile Edgewater.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv install demo test test-ci test-all test-versions explore chaos simulate fuzz lint format types console imports audit build rehearse-release light-install bench reference docs lock clean
+.PHONY: help venv install demo test test-ci test-all test-versions check-wheels explore chaos simulate fuzz lint format types console imports audit build rehearse-release light-install bench reference docs lock clean
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 20
@@ -35,18 +36,23 @@ help:  ## list the targets
 install: $(STAMP)  ## install everything that a developer needs into .venv
 
 # Prefer the system's Python: distributions use profile-guided optimization, which makes it up to 50 % faster.
+# Faust holds us to an aiokafka without wheels for Python 3.15. Such a Python is used only if PYTHON names it, or if
+# the environment already has that package.
+venv: HAS_WHEELS := import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))
+venv: CAN_RUN := import sys; sys.exit(sys.version_info < (3, 11))
 venv:
 	@set -eu; \
-	if $(BIN)/python -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then exit 0; fi; \
+	if $(BIN)/python -c 'import pip; $(HAS_WHEELS)' 2>/dev/null; then exit 0; fi; \
+	if $(BIN)/python -c 'import pip, aiokafka; $(CAN_RUN)' 2>/dev/null; then exit 0; fi; \
 	python=""; bare=""; \
-	for candidate in $${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11 python}; do \
-	  if ! "$$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then continue; fi; \
+	for candidate in $${PYTHON:-$(SYSTEM_PYTHON) python3 python3.14 python3.13 python3.12 python3.11 python}; do \
+	  if ! "$$candidate" -c '$(if $(PYTHON),$(CAN_RUN),$(HAS_WHEELS))' 2>/dev/null; then continue; fi; \
 	  if "$$candidate" -c 'import venv, ensurepip' 2>/dev/null; then python="$$candidate"; break; fi; \
 	  bare="$${bare:-$$candidate}"; \
 	done; \
 	if [ -z "$$python$$bare" ]; then \
-	  echo "Edgewater needs Python 3.11 or newer, found none; on Debian or Ubuntu: apt-get install python3 python3-venv," >&2; \
-	  echo "or name one: make PYTHON=/path/to/python3.12 ..." >&2; exit 1; \
+	  echo "Found no Python 3.11 to 3.14: install one (uv python install 3.14, brew install python@3.14, or your system's package)," \
+	    "or name one with PYTHON=path; a newer one needs a C compiler." >&2; exit 1; \
 	fi; \
 	if [ -z "$$python" ]; then \
 	  package=$$("$$bare" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
@@ -88,6 +94,9 @@ test-versions:  ## the quick tests with the VERSIONS=newest or lowest that pypro
 	@$(MAKE) --no-print-directory venv VENV="$(VERSIONS_VENV)"
 	@$(VERSIONS_VENV)/bin/python -m tools.install --versions $(VERSIONS)
 	@$(VERSIONS_VENV)/bin/python -m tools.run_suites --quick
+
+check-wheels: venv  ## ask the package index whether the supported Pythons, or PYTHONS="3.15", need no compiler
+	@$(BIN)/python -m tools.check_wheels $(PYTHONS)
 
 explore: $(STAMP)  ## search for faults with new seeds, chaos and fuzzing for about MINUTES=n
 	@$(BIN)/python -m tools.explore --minutes "$(MINUTES)"

@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t edgewater .
 #   docker build -f deploy/Dockerfile -t edgewater-agent --target agent .
 #
-# BASE can be any image with Python 3.11 or newer, its module venv, openssl and useradd.
+# BASE can be any image with Python 3.11 to 3.14, its module venv, openssl and useradd.
 ARG BASE=docker.io/library/python:3.11-slim-bookworm
 
 FROM ${BASE} AS wheel

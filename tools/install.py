@@ -24,7 +24,8 @@ _LOCKED = ("--no-deps", "--require-hashes", "--requirement")
 _RESOLUTIONS = {"newest": "highest", "lowest": "lowest-direct"}
 
 
-def _install_with_uv(*arguments: str) -> None:
+def install_with_uv(*arguments: str) -> None:
+    """Run `uv pip install` with pip's settings. Raise CalledProcessError if it fails."""
     if importlib.util.find_spec("uv") is None:
         subprocess.run([*_PIP, "install", "--quiet", "--only-binary=:all:", *_LOCKED, str(_UV_LOCK)], check=True)
 
@@ -39,7 +40,7 @@ def install_lock(lock: str) -> None:
     """Install the packages of a lock file, and verify their hashes."""
     print(f"installing {lock}", flush=True)
     try:
-        _install_with_uv(*_LOCKED, lock)
+        install_with_uv(*_LOCKED, lock)
     except subprocess.CalledProcessError:
         print("uv has failed; installing with pip, which takes longer", flush=True)
         subprocess.run([*_PIP, "install", "--no-compile", *_LOCKED, lock], check=True)
@@ -48,8 +49,8 @@ def install_lock(lock: str) -> None:
 def install_versions(versions: str) -> None:
     """Install the newest or the lowest versions that pyproject.toml allows."""
     # The project comes last, so that no tool of the tests can move one of its dependencies.
-    _install_with_uv("--group=test")
-    _install_with_uv("--upgrade", f"--resolution={_RESOLUTIONS[versions]}", "--editable=.[all,chat,telemetry]")
+    install_with_uv("--group=test")
+    install_with_uv("--upgrade", f"--resolution={_RESOLUTIONS[versions]}", "--editable=.[all,chat,telemetry]")
 
 
 def main() -> int:

@@ -1,4 +1,5 @@
 # The quick tests at both ends of the versions that pyproject.toml allows. Every other run uses the locked versions.
+# A second job checks that the supported Pythons still need no compiler.
 name: Versions
 
 on:
@@ -31,3 +32,12 @@ jobs:
           python-version: ${{ matrix.python }}
           check-latest: true
       - run: make test-versions VERSIONS=${{ matrix.versions }} PYTHON=python
+
+  wheels:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: make check-wheels
