@@ -29,14 +29,23 @@ jobs:
           .venv/bin/python -m tools.release
           --tag "$GITHUB_REF_NAME" --repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --output dist
       - run: make audit REQUIRE=1
+      - run: make check-wheels
       - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: dist
           if-no-files-found: error
 
+  # Each architecture is built and tested on its own processor, without emulation.
   images:
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - architecture: amd64
+            runner: ubuntu-24.04
+          - architecture: arm64
+            runner: ubuntu-24.04-arm
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v7
@@ -59,11 +68,11 @@ jobs:
           docker run --rm --network=none --entrypoint=sh edgewater-agent -c 'edgewater functions new probe && edgewater functions check probe.py'
           docker run --rm --network=none --entrypoint=sh edgewater -c 'ls /opt/edgewater/lib/*/*/edgewater-*/licenses/THIRD_PARTY_NOTICES.md'
           docker run --rm --network=none --entrypoint=sh edgewater-agent -c 'ls /opt/edgewater/lib/*/*/edgewater-*/licenses/THIRD_PARTY_NOTICES.md'
-      - run: docker save --output images.tar edgewater edgewater-agent
+      - run: docker save --output images-${{ matrix.architecture }}.tar edgewater edgewater-agent
       - uses: actions/upload-artifact@v7
         with:
-          name: images
-          path: images.tar
+          name: images-${{ matrix.architecture }}
+          path: images-${{ matrix.architecture }}.tar
           if-no-files-found: error
           retention-days: 7
 
@@ -90,12 +99,12 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
-          name: images
+          pattern: images-*
+          merge-multiple: true
       - name: Push the images
         env:
           TOKEN: ${{ github.token }}
         run: |
-          docker load --input images.tar
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
 
           version="${GITHUB_REF_NAME#v}"
@@ -103,10 +112,21 @@ jobs:
           # A pre-release such as 1.2.3rc1 does not become `latest`.
           if [[ "$version" =~ ^[0-9.]+$ ]]; then tags+=(latest); fi
 
+          registry="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
+          architectures=(amd64 arm64)
+          for architecture in "${architectures[@]}"; do
+            docker load --input "images-$architecture.tar"
+            for image in edgewater edgewater-agent; do
+              docker tag "$image" "$registry/$image:$version-$architecture"
+              docker push "$registry/$image:$version-$architecture"
+            done
+          done
+
+          # The tags that users pull are lists, from which each machine takes the image for its processor.
           for image in edgewater edgewater-agent; do
+            sources=()
+            for architecture in "${architectures[@]}"; do sources+=("$registry/$image:$version-$architecture"); done
             for tag in "${tags[@]}"; do
-              name="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/$image:$tag"
-              docker tag "$image" "$name"
-              docker push "$name"
+              docker buildx imagetools create --tag "$registry/$image:$tag" "${sources[@]}"
             done
           done

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 
 import pytest
@@ -48,3 +49,36 @@ def test_jobs_that_may_publish_wait_for_all_others_and_have_no_checkout():
     for name in publishers:
         assert set(list_earlier_jobs(jobs, name)) >= jobs.keys() - publishers
         assert not [step for step in jobs[name]["steps"] if "checkout" in step.get("uses", "")]
+
+
+# Images are files here. Each holds its name and architecture, and a list holds the lines of its images.
+FAKE_DOCKER = """
+docker() {
+  case "$1" in
+    login) ;;
+    load) for loaded in edgewater edgewater-agent; do echo "$loaded $(cat "$3")" > "$loaded"; done ;;
+    tag) cp "$2" "${3##*/}" ;;
+    push) cp "${2##*/}" "$2" ;;
+    buildx) cat "${@:6}" > "$5" ;;
+    *) return 1 ;;
+  esac
+}
+"""
+
+
+@pytest.mark.parametrize(("version", "tags"), [("1.2.3", {"1.2.3", "latest"}), ("1.2.3rc1", {"1.2.3rc1"})])
+def test_each_published_tag_lists_both_architectures(tmp_path, version, tags):
+    jobs = read_jobs("release.yml")
+    for build in jobs["images"]["strategy"]["matrix"]["include"]:
+        processor = "arm64" if build["runner"].endswith("-arm") else "amd64"
+        (tmp_path / f"images-{build['architecture']}.tar").write_text(processor)
+    registry = tmp_path / "ghcr.io" / "owner"
+    registry.mkdir(parents=True)
+
+    script = FAKE_DOCKER + jobs["publish-images"]["steps"][-1]["run"]
+    variables = {"PATH": os.defpath, "GITHUB_REF_NAME": f"v{version}", "GITHUB_REPOSITORY_OWNER": "Owner"}
+    subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=variables, timeout=DEADLINE_S, check=True)
+
+    for image in ("edgewater", "edgewater-agent"):
+        published = {path.name.partition(":")[2]: path.read_text() for path in registry.glob(f"{image}:*")}
+        assert {tag for tag, images in published.items() if images == f"{image} amd64\n{image} arm64\n"} == tags
