@@ -21,18 +21,21 @@ _IN_CLONE = " in your clone of Edgewater"
 
 def advise_install(extra: str) -> str:
     """Return the instruction for installing the packages of `extra`, for the end of a message."""
+    extras = [extra]
     if _environment_has(_UV_RECEIPT):
-        if command := _extend_uv_tool(extras=[extra]):
+        if command := _extend_uv_tool(extras=extras):
             return command
         installer = _format_uv_pip()
     elif _environment_has(_PIPX_METADATA):
+        extras = sorted({extra, *_read_pipx_extras()})
         installer = f"pipx runpip {os.path.basename(sys.prefix)} install"
     else:
         return f"pip install '.[{extra}]'{_IN_CLONE}"
 
-    if source := _format_source([extra]):
+    if source := _format_source(extras):
         return f"{installer} {source}"
-    return f"{installer} {_quote(f'.[{extra}]')}{_IN_CLONE}"
+    clone = _quote(f".[{','.join(extras)}]")
+    return f"{installer} {clone}{_IN_CLONE}"
 
 
 def advise_install_package(package: str) -> str:
@@ -56,6 +59,21 @@ def _quote(word: str) -> str:
 
 def _format_uv_pip() -> str:
     return f"uv pip install --python {_quote(sys.executable)}"
+
+
+def _read_pipx_extras() -> list[str]:
+    """Return the extras that pipx has recorded. `pipx reinstall` restores only those of the latest command."""
+    import json
+    import re
+
+    try:
+        with open(os.path.join(sys.prefix, _PIPX_METADATA), "rb") as file:
+            requirement = json.load(file)["main_package"]["package_or_url"]
+    except (OSError, ValueError, KeyError):
+        return []
+
+    match = re.search(r"\[([\w, -]+)\](?: *@|$)", requirement or "")
+    return match[1].replace(",", " ").split() if match else []
 
 
 def _format_source(extras: Sequence[str]) -> str | None:

@@ -75,10 +75,13 @@ def test_advice_under_uv_repeats_the_earlier_packages(environment):
     )
 
 
-def test_advice_under_pipx_names_its_environment(environment):
-    (environment / "pipx_metadata.json").touch()
+@pytest.mark.parametrize("recorded", ["/my [old] clone[all]", "edgewater[all] @ git+https://example.org/e@v1"])
+def test_advice_under_pipx_names_its_environment_and_keeps_the_extras(environment, recorded):
+    (environment / "pipx_metadata.json").write_text(json.dumps({"main_package": {"package_or_url": recorded}}))
 
-    assert advise_install("chat") == "pipx runpip edgewater install 'edgewater[chat] @ git+https://example.org/e@v1'"
+    assert (
+        advise_install("chat") == "pipx runpip edgewater install 'edgewater[all,chat] @ git+https://example.org/e@v1'"
+    )
     assert advise_install_package("pandas") == "pipx inject edgewater pandas"
 
 
