@@ -70,19 +70,22 @@ def _level(share: float) -> int:
     return min(_HIGHEST, round(-math.log(share) / _LEVEL))
 
 
+def write_table(tables: dict[str, dict[str, int]], output: Path) -> None:
+    """Write the costs of each language's letter sequences in the format that the detection reads."""
+    lines = []
+    for language, levels in tables.items():
+        by_level = defaultdict(list)
+        for letters, level in levels.items():
+            by_level[len(letters), level].append(letters)
+        for size, level in sorted(by_level):
+            lines.append(f"{language} {size} {level} {''.join(sorted(by_level[size, level]))}\n")
+    output.write_bytes(lzma.compress("".join(lines).encode(), preset=9 | lzma.PRESET_EXTREME))
+
+
 def main(folder: Path) -> None:
     """Write the table."""
-    lines = []
-    for path in sorted(folder.glob("*.txt")):
-        by_level = defaultdict(list)
-        for each, level in levels_of(path.stem, path.read_text("utf-8").split()).items():
-            by_level[len(each), level].append(each)
-        lines += [
-            f"{path.stem} {size} {level} {''.join(sorted(by_level[size, level]))}\n" for size, level in sorted(by_level)
-        ]
-    code_page_detection.FREQUENCIES_FILE.write_bytes(
-        lzma.compress("".join(lines).encode(), preset=9 | lzma.PRESET_EXTREME)
-    )
+    tables = {path.stem: levels_of(path.stem, path.read_text("utf-8").split()) for path in sorted(folder.glob("*.txt"))}
+    write_table(tables, code_page_detection.FREQUENCIES_FILE)
 
 
 if __name__ == "__main__":
