@@ -136,3 +136,59 @@ def test_repeated_hour_is_read_in_the_projects_zone_without_a_question(harness: 
     run(harness, append(harness, f"time,level\n{rows}"), project_zone="Europe/Vienna")
     start = levels(harness)[0][0]
     assert levels(harness) == [(start + 30 * level, level) for level in range(6)]
+
+
+def append_room(harness: ImportHarness, room: str, encoding: str) -> Path:
+    """Append a row with a text reading in a legacy code page."""
+    path = harness.directory / "rooms.csv"
+    lines = path.read_bytes().splitlines(keepends=True) if path.exists() else [b"time;level;note\n"]
+    lines.append(f"2026-03-14 08:{len(lines):02};1;{room}\n".encode(encoding))
+    path.write_bytes(b"".join(lines))
+    return path
+
+
+def read_rooms(harness: ImportHarness) -> list[str]:
+    return [value for _, name, _, value in sorted(harness.rows().elements()) if name == "note"]
+
+
+@pytest.mark.parametrize(
+    ("encoding", "rooms"),
+    [
+        ("cp1252", ["Küche", "Hall", "Büro"]),
+        ("cp1250", ["Łazienka", "Hall", "Půda"]),
+        ("koi8_r", ["Теплица", "Hall", "Кухня"]),
+        # The first row is also valid in cp1252, so remembering the first guess would misread the second.
+        ("cp1250", ["Büro", "Győr", "Łódź"]),
+    ],
+)
+def test_growing_file_keeps_its_encoding_and_its_import(
+    harness: ImportHarness, encoding: str, rooms: list[str]
+) -> None:
+    for room in rooms:
+        run(harness, append_room(harness, room, encoding))
+
+    assert read_rooms(harness) == rooms
+    assert len(harness.list_imports()) == 1
+
+
+def test_answer_about_the_encoding_of_appended_rows_is_remembered(harness: ImportHarness) -> None:
+    run(harness, append_room(harness, "Küche", "cp1252"))
+    path = append_room(harness, "Hall ½", "cp1252")
+    assert "--encoding cp1252" in ask(harness, path)[1]
+
+    run(harness, path, encoding="cp1252")
+    run(harness, append_room(harness, "Hall", "cp1252"))
+    assert read_rooms(harness) == ["Küche", "Hall ½", "Hall"]
+    assert len(harness.list_imports()) == 1
+
+
+def test_import_keeps_its_encoding_when_appended_rows_suggest_another(harness: ImportHarness) -> None:
+    run(harness, append_room(harness, "Küche", "cp1252"))
+    path = append_room(harness, "Теплица Температура Влажность", "cp1251")
+    subject, answers = ask(harness, path)
+    assert "the encoding was 'cp1252' and is now 'cp1251'" in subject
+    assert (answers, read_rooms(harness)) == (["--replace", "--again"], ["Küche"])
+
+    run(harness, path, encoding="cp1252")
+    assert read_rooms(harness) == ["Küche", "Теплица Температура Влажность".encode("cp1251").decode("cp1252")]
+    assert len(harness.list_imports()) == 1
