@@ -5,7 +5,7 @@ restarted after a backoff. If a required child keeps failing, before it is ready
 StopError with the end of the child's log.
 An optional child is retried forever, at most RETRY_MAX_S apart, and `Service.failure` says why.
 
-Guarantees: the kernel signals the children when the supervisor dies, even by `kill -9`. Every service also
+Guarantees: the children are signaled when the supervisor dies, even by `kill -9`. Every service also
 recovers from `kill -9` by itself, so data safety does not depend on this module.
 
 Limits:
@@ -19,7 +19,6 @@ Limits:
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import logging
 import os
 import shutil
@@ -41,6 +40,7 @@ from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
 from edgewater.status.status_file import remove_status
 from edgewater.system.backoff import Backoff
+from edgewater.system.operating_system import prepare_orphan_signal
 from edgewater.system.shared_files import last_good_files
 
 __all__ = ["Service", "Supervisor", "exit_with_parent"]
@@ -63,7 +63,6 @@ They get their settings from their parent, and must not find a project that it h
 _BACKOFF = Backoff(0.2, 5.0)
 _SLOW_BACKOFF = Backoff(0.2, RETRY_MAX_S)
 _FAILURE_CHARACTERS_MAX = 500
-_PR_SET_PDEATHSIG = 1
 _USAGE_STATUS = 2
 """The exit status for an invalid command line, which a retry cannot fix."""
 _INTERRUPTS = {signal.SIGINT, signal.SIGTERM}
@@ -112,12 +111,12 @@ class Service:
 def exit_with_parent(orphan_signal: signal.Signals = signal.SIGTERM) -> Callable[[], None]:
     """Return a `preexec_fn` that makes the child receive `orphan_signal` when this process exits for any reason."""
     parent = os.getpid()
-    # Loaded before the fork: between fork and exec the child calls nothing but prctl, getppid and kill.
-    prctl = ctypes.CDLL(None).prctl
+    # Prepared before the fork: between fork and exec the child makes only a few system calls.
+    request_signal = prepare_orphan_signal(orphan_signal)
 
     def prepare() -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
-        prctl(_PR_SET_PDEATHSIG, orphan_signal)
+        request_signal()
         if os.getppid() != parent:
             os.kill(os.getpid(), signal.SIGKILL)
 

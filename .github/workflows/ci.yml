@@ -30,6 +30,24 @@ jobs:
     with:
       command: .ci/run checks
 
+  # The other jobs run these tests only under imitation. Once this job has passed, remove `continue-on-error`,
+  # and update README.md, docs/install.md and docs/reference/tested.md, which say that no real Mac was used.
+  macos:
+    needs: lint
+    runs-on: macos-15
+    continue-on-error: true
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.14"
+      - run: make demo
+      - run: make .venv/.installed-test
+      - run: .venv/bin/python -m pytest --noconftest tests/e2e/laptops/test_macos.py
+
   tests:
     needs: lint
     strategy:

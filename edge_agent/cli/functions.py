@@ -104,7 +104,7 @@ def load_declarations(file: Path, config: Mapping[str, Any]) -> Loaded:
     from edge_agent.functions.loader import check_syntax
 
     check_syntax(file)
-    load = _load_in_subprocess if sys.platform == "linux" else _load_in_this_process
+    load = _load_in_this_process if sys.platform == "win32" else _load_in_subprocess
     return load(file.resolve(), dict(config))
 
 
@@ -121,7 +121,7 @@ def _check_function_file(arguments: argparse.Namespace) -> int:
 
 
 def _load_in_this_process(file: Path, config: dict[str, Any]) -> Loaded:
-    """Load `file` without a time limit, because a function's process needs Linux. Raise StopError if that fails."""
+    """Load `file` without a time limit, because Windows has no function processes. Raise StopError if that fails."""
     from edge_agent.functions.ipc_messages import Loaded
     from edge_agent.functions.loader import load_file
     from edge_agent.functions.user_errors import format_user_error, locate_error

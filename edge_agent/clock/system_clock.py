@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 from edgewater.system.clock import SystemClock
+from edgewater.system.operating_system import IS_MACOS, read_time_since_boot_ns
 
 from .sync_check import ClockEvidence
 
@@ -34,7 +35,13 @@ def _read_or_empty(path: Path) -> str:
 
 def read_boot_id(root: Path = Path("/")) -> str:
     """Return a short string that is different for each boot of the machine."""
-    return _read_or_empty(root / _BOOT_ID_PATH).replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
+    if IS_MACOS:
+        from edgewater.system.macos import read_boot_uuid
+
+        uuid = read_boot_uuid()
+    else:
+        uuid = _read_or_empty(root / _BOOT_ID_PATH)
+    return uuid.replace("-", "")[:_BOOT_CHARACTERS] or "unknown"
 
 
 class CorrectedClock(SystemClock):
@@ -47,7 +54,7 @@ class CorrectedClock(SystemClock):
         offset_us = self.offset_us
         if offset_us is None:
             return super().time_us()
-        return offset_us + time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+        return offset_us + read_time_since_boot_ns() // 1000
 
 
 class LinuxClocks:
@@ -72,15 +79,15 @@ class LinuxClocks:
 
     def since_boot_us(self) -> int:
         """Return the microseconds since boot, including suspend. This clock cannot be set."""
-        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000
+        return read_time_since_boot_ns() // 1000
 
     def offset_us(self) -> int:
         """Return the wall-clock time minus the time since boot. It changes only when the clock is set."""
         samples = []
         for _ in range(_SAMPLES_MAX):
-            before = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+            before = read_time_since_boot_ns()
             wall_ns = time.time_ns()
-            after = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+            after = read_time_since_boot_ns()
             samples.append((after - before, wall_ns - (before + after) // 2))
             if after - before <= _EXACT_NS:
                 break

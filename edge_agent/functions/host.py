@@ -2,6 +2,8 @@
 
 The parsers are pure functions of a file's text. A missing file produces no rows. The formats are described in proc(5)
 and in the kernel's Documentation/admin-guide/iostats.rst and thermal/sysfs-api.rst.
+
+Limits: macOS has neither folder, so it reports only its load and its disk space.
 """
 
 from __future__ import annotations
@@ -10,6 +12,8 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+
+from edgewater.system.operating_system import IS_MACOS
 
 from .api import every
 
@@ -172,7 +176,7 @@ class HostSampler:
         self._counters = counters
         self._read_at_s = now_s
 
-        values |= parse_loadavg(read_text(self._proc / "loadavg"))
+        values |= self._read_load()
         values |= parse_meminfo(read_text(self._proc / "meminfo"))
         values |= dict(self._read_temperatures())
         values |= self._read_disk_usage()
@@ -184,6 +188,11 @@ class HostSampler:
         if processes:
             values["processes"] = processes
         return values
+
+    def _read_load(self) -> Values:
+        if IS_MACOS:
+            return dict(zip(("load_1m", "load_5m", "load_15m"), os.getloadavg(), strict=True))
+        return parse_loadavg(read_text(self._proc / "loadavg"))
 
     def _read_temperatures(self) -> Iterator[tuple[str, float]]:
         folder = self._sys / "class/thermal"

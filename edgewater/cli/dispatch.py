@@ -47,16 +47,8 @@ SERVICES = (
     "worker run",
 )
 """The long-running commands, which can serve health endpoints and log as JSON."""
-_LINUX_ONLY = (
-    *SERVICES,
-    "agent doctor",
-    "agent install",
-    "agent uninstall",
-    "agent upgrade",
-    "demo",
-    "kafka up",
-    "status",
-)
+_LINUX_ONLY = ("agent doctor", "agent install", "agent uninstall", "agent upgrade", "kafka run", "kafka up")
+_NOT_ON_WINDOWS = (*_LINUX_ONLY, *SERVICES, "demo", "status")
 """These are refused before they start. Any other command says the same once it meets something that is missing."""
 _FIND_THEIR_PROJECT = ("up", "check")
 """These also load the project's files, and report an unused settings file themselves."""
@@ -137,14 +129,24 @@ def _configure_logging(debug: bool) -> None:
     )
 
 
+def _prepare_other_system(command_names: set[str]) -> None:
+    """Prepare a command on another system than Linux. Raise StopError if it cannot run there."""
+    from edgewater.system.operating_system import IS_MACOS, raise_open_file_limit
+
+    if not command_names.isdisjoint(_LINUX_ONLY if IS_MACOS else _NOT_ON_WINDOWS):
+        raise StopError(NEEDS_LINUX)
+    if IS_MACOS:
+        raise_open_file_limit()  # A terminal there allows only 256, which is too few for a service or a large query.
+
+
 def _run_command(name: str, rest: list[str], debug: bool) -> int:
     """Parse the command's options and run it. A service first gets its log format and its health endpoints."""
     subcommand = next((word for word in rest if not word.startswith("-")), "")
     command_names = {name, f"{name} {subcommand}"}
     is_service = not command_names.isdisjoint(SERVICES)
     wants_help = not {"-h", "--help"}.isdisjoint(rest)
-    if sys.platform != "linux" and not command_names.isdisjoint(_LINUX_ONLY) and not wants_help:
-        raise StopError(NEEDS_LINUX)
+    if sys.platform != "linux" and not wants_help:
+        _prepare_other_system(command_names)
     status: int
     # A service handles SIGTERM itself only once it has started. Being stopped before that is no failure either.
     with exit_on_sigterm(0) if is_service else contextlib.nullcontext():

@@ -25,7 +25,10 @@ EXIT_FAILED = 1
 EXIT_INTERNAL_ERROR = 70
 """The exit status for a bug in Edgewater: EX_SOFTWARE in sysexits.h."""
 
-NEEDS_LINUX = "this command needs Linux; on this machine, run it in a container as docs/operator/containers.md shows"
+_LINUX_HOSTS = "WSL2, or in a container" if sys.platform == "win32" else "a container"
+NEEDS_LINUX = (
+    f"this command needs Linux; on this machine, run it in {_LINUX_HOSTS} as docs/operator/containers.md shows"
+)
 
 _LINES_MAX = 20
 _LINE_CHARACTERS_MAX = 2000

@@ -1,6 +1,8 @@
 """List the addresses and host names under which other machines can reach this one.
 
 Only the kernel and the system's settings are consulted, never the network.
+
+Limits: on macOS only the names are listed.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import struct
 from pathlib import Path
 
 from edgewater.errors import RejectError
+from edgewater.system.operating_system import IS_MACOS
 
 from .subject_names import check_host
 
@@ -45,6 +48,8 @@ _VIRTUAL_INTERFACE_PREFIXES = (
 
 def machine_addresses(version: int = 4) -> list[str]:
     """Return this machine's addresses, physical interfaces before virtual ones. IPv4 starts with the default route."""
+    if IS_MACOS:
+        return []
     return _ipv6_addresses() if version == 6 else _ipv4_addresses()
 
 

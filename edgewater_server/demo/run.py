@@ -26,6 +26,7 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.agent import AgentStatus
 from edgewater.status.decoding import load_status
 from edgewater.status.jobs import WorkerStatus
+from edgewater.system.operating_system import IS_MACOS
 from edgewater.system.processes.stop_signals import accept_interrupt
 from edgewater_server.stack.data_folder import ignore_data_in_git
 from edgewater_server.stack.stack import Stack
@@ -51,6 +52,8 @@ _QUERY = """\
 SELECT name, count(*) AS readings, round(avg(value), 2) AS mean, round(max(value), 2) AS highest
 FROM readings WHERE name IN ('cpu_percent', 'load_1m', 'memory_used_bytes', 'processes')
 GROUP BY name ORDER BY name"""
+_CPU_CHART = ("cpu_percent", "CPU of this machine while the demo ran, percent", " %")
+_LOAD_CHART = ("load_1m", "Load of this machine while the demo ran", "")
 
 
 class Demo:
@@ -169,7 +172,9 @@ class Demo:
         query = f"edgewater query --dir {shlex.quote(str(self.directory))}"
         print(f'\n  {query} "{" ".join(_QUERY.split())}"\n')
         print(snapshot.query(_QUERY).render())
-        load = snapshot.query("SELECT value FROM readings WHERE name = 'cpu_percent' ORDER BY ts").arrow()
-        print("\nCPU of this machine while the demo ran, percent:\n")
-        print("\n".join(f"  {line}" for line in render_column_chart(load.column(0).to_pylist(), unit=" %")))
+
+        reading, heading, unit = _LOAD_CHART if IS_MACOS else _CPU_CHART
+        load = snapshot.query("SELECT value FROM readings WHERE name = ? ORDER BY ts", [reading]).arrow()
+        print(f"\n{heading}:\n")
+        print("\n".join(f"  {line}" for line in render_column_chart(load.column(0).to_pylist(), unit=unit)))
         print(f"\nThe lake is in {self._stack.lake}. Next:\n{format_next_steps(_NEXT_STEPS)}")

@@ -23,6 +23,7 @@ from edgewater.status.base import Status
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.services import ConsoleStatus
 from edgewater.system.network.listen_addresses import format_host_port, is_loopback
+from edgewater.system.operating_system import IS_MACOS
 from edgewater.tls import identity as identities
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import MQTT_SERVICE
@@ -66,6 +67,8 @@ class RunningService:
 
     def __init__(self, name: str, pid: int) -> None:
         """Raise StopError if another user owns the process: its ports are hidden, so the audit would look too good."""
+        if IS_MACOS:
+            raise StopError("the audit of running services needs Linux; run it on the server")
         if not os.access(f"/proc/{pid}/fd", os.R_OK):
             raise StopError(f"{name} (process {pid}) runs as another user; run this as that user, or as root")
         self.name = name

@@ -15,7 +15,6 @@ Limits: one round runs at a time. It has at most one job per partition, and runs
 from __future__ import annotations
 
 import asyncio
-import os
 import queue
 import threading
 import time
@@ -25,6 +24,7 @@ from dataclasses import dataclass
 
 from edgewater.system.crash_points import crash_point
 from edgewater.system.files.durable_folders import sync_folder
+from edgewater.system.operating_system import sync_file_data
 
 from .partition import LogPartition, SyncJob
 
@@ -53,7 +53,7 @@ def run_sync_job(job: SyncJob) -> OSError | None:
             sync_folder(job.directory)
         crash_point("log.sync.before")
         for descriptor in job.files:
-            os.fdatasync(descriptor)
+            sync_file_data(descriptor)
     except OSError as error:
         return error
     crash_point("log.sync.after")

@@ -3,36 +3,24 @@
 Each partition keeps its active segment open, and each connection takes one descriptor. Closed segments are opened only
 for the duration of a read.
 
-At startup, before anything is opened, the soft limit is raised to the hard limit (at most FILES_MAX). If that is not
+At startup, before anything is opened, the soft limit is raised by `raise_open_file_limit()`. If that is not
 enough, partitions_max and connections_max are lowered and a service alert says so. This is better than failing later in
 the middle of an operation.
 """
 
 from __future__ import annotations
 
-import resource
 from dataclasses import replace
 
 from edgewater.errors import StopError
 
 from .settings import LogSettings
 
-__all__ = ["RESERVED_FILES", "check_partitions", "fit_settings_to_file_limit", "raise_open_file_limit"]
+__all__ = ["RESERVED_FILES", "check_partitions", "fit_settings_to_file_limit"]
 
-FILES_MAX = 65_536
 RESERVED_FILES = 64
 """Descriptors reserved for databases, locks, standard streams and files that are being read or synced."""
 _CONNECTIONS_PART = 4
-
-
-def raise_open_file_limit() -> int:
-    """Raise the soft limit on open files to the hard limit (at most FILES_MAX), and return the resulting limit."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    target = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
-    if soft != resource.RLIM_INFINITY and soft < target:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
-        return target
-    return FILES_MAX if soft == resource.RLIM_INFINITY else soft
 
 
 def fit_settings_to_file_limit(settings: LogSettings, files: int) -> tuple[LogSettings, str]:

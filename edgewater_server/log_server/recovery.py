@@ -28,6 +28,7 @@ from pathlib import Path
 
 from edgewater.system.crash_points import crash_point
 from edgewater.system.files.durable_folders import sync_folder
+from edgewater.system.operating_system import drop_cached_pages
 
 from .index import SparseIndex
 from .producers import ProducerTable
@@ -205,7 +206,7 @@ def _open_segment(recovered: RecoveredPartition, directory: Path, base: int, gen
     if segment.size < size:
         recovered.bytes_scanned += size - segment.size
         # After a failed sync the page cache can hold what the disk does not: drop it, so that the scan reads the disk.
-        os.posix_fadvise(segment.descriptor, segment.size, 0, os.POSIX_FADV_DONTNEED)
+        drop_cached_pages(segment.descriptor, segment.size)
         _scan_rest(recovered, segment)
     return segment
 

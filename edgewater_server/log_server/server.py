@@ -23,6 +23,7 @@ from edgewater.status.brokers import LogStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
 from edgewater.system.network.listen_addresses import is_loopback, listen_error
+from edgewater.system.operating_system import raise_open_file_limit
 from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater.text.plurals import count_of
 
@@ -33,7 +34,7 @@ from .group_coordinator import GroupCoordinator
 from .handlers import BrokerContext
 from .maintenance import LogMaintenance
 from .memory_release import set_malloc_thresholds
-from .open_file_limits import check_partitions, fit_settings_to_file_limit, raise_open_file_limit
+from .open_file_limits import check_partitions, fit_settings_to_file_limit
 from .settings import LogSettings, check_settings
 from .store import LogStore
 from .tls_admission import TlsAdmission

@@ -18,9 +18,10 @@ from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.status.brokers import MqttStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.operating_system import raise_open_file_limit
 from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater.tls.identity import server_context
-from edgewater_server.log_server.open_file_limits import RESERVED_FILES, raise_open_file_limit
+from edgewater_server.log_server.open_file_limits import RESERVED_FILES
 
 from .acl import AccessControlList, build_rules, parse_grants
 from .broker import EmbeddedBroker

@@ -10,14 +10,14 @@ Limits: a step can exceed a limit for up to twice _POLL_INTERVAL_S.
 from __future__ import annotations
 
 import ctypes
-import mmap
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
+from edgewater.system.processes.process_state import memory_bytes
 from edgewater.text.units import format_duration
 
 from .work_size import function_time
@@ -85,11 +85,12 @@ def start_step_watchdog(timeout_s: float, bytes_max: int) -> None:
 
 def _run_watchdog(timeout_s: float, bytes_max: int) -> None:
     starts: dict[_Call, tuple[float, int]] = {}  # The time and the resident bytes at which each call was first seen.
+    resident = memory_bytes(os.getpid()) or 0
     while True:
         time.sleep(_POLL_INTERVAL_S)
         if not _call_started_s:
             continue
-        resident = int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+        resident = memory_bytes(os.getpid()) or resident  # The time limit must outlast a failed read.
         with _lock:
             now_s = time.monotonic()
             starts = {call: starts.get(call, (now_s, resident)) for call in _list_calls()}

@@ -27,6 +27,7 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, explain_close_before_connack
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.backoff import Backoff
+from edgewater.system.operating_system import POLL_PEER_CLOSED
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.server_check import create_anonymous_context
@@ -260,7 +261,7 @@ class MqttConnection:
         """Register the socket with `poll`: for incoming data if `reading`, otherwise only for a hang-up."""
         if (fd := self.fileno()) >= 0:
             # Always read until the subscriptions are confirmed, since there are no messages to hold back yet.
-            events = select.POLLIN if reading or not self.connected else select.POLLRDHUP
+            events = select.POLLIN if reading or not self.connected else POLL_PEER_CLOSED
             poll.register(fd, events | (select.POLLOUT if self.wants_write else 0))
 
     def exchange(self, ready: dict[int, int], messages_max: int, has_capacity: Callable[[], bool]) -> None:
@@ -273,7 +274,7 @@ class MqttConnection:
         elif events & ~select.POLLOUT:
             if has_capacity() or not self.connected:
                 self.read(messages_max)
-            elif events & (select.POLLRDHUP | select.POLLHUP | select.POLLERR):
+            elif events & (POLL_PEER_CLOSED | select.POLLHUP | select.POLLERR):
                 self.abort()
 
     def read(self, messages_max: int) -> int:

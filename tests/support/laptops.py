@@ -6,6 +6,8 @@ Edgewater's own modules then see only the modules and names that the platform ha
 standard library that mypy ships (typeshed). Files below /proc and /sys do not exist for them. As on Windows,
 they cannot open a folder, or sync a file that is open only for reading. Other libraries see the real system.
 
+`create_mac_python()` returns an interpreter whose child processes are imitated too.
+
 This finds the use of what a platform lacks. It does not show how libraries, paths or open files behave there.
 """
 
@@ -19,6 +21,7 @@ import importlib.util
 import os
 import runpy
 import sys
+import sysconfig
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
@@ -38,12 +41,30 @@ _PLATFORM_MODULES = (
     "termios",
     "time",
 )
-_LINUX_FOLDERS = ("/proc/", "/sys/")
+_LINUX_FOLDERS = ("/proc/", "/sys/", f"/dev/shm/edgewater-{os.getuid()}/")  # noqa: S108 - it is hidden, not used
 
 
 def laptop_command(platform: str, *arguments: str | Path) -> list[str]:
     """Return the command line that runs a script, or `-m MODULE`, on the imitated platform."""
     return [sys.executable, "-P", __file__, platform, *map(str, arguments)]
+
+
+def create_mac_python(folder: Path) -> Path:
+    """Return the interpreter of a new environment with our packages, which imitates macOS even under `-I`."""
+    import venv
+
+    venv.create(folder, symlinks=True)
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": folder}))
+    (packages / "imitated_laptop.py").symlink_to(__file__)
+    (packages / "imitation.pth").write_text(
+        f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"
+        f"import imitated_laptop; imitated_laptop.imitate('darwin', {_find_all_missing_names('darwin')!r})\n"
+    )
+    return folder / "bin" / "python"
+
+
+def _find_all_missing_names(platform: str) -> dict[str, tuple[set[str], bool]]:
+    return {module: find_missing_names(module, platform) for module in _PLATFORM_MODULES}
 
 
 def find_missing_names(module: str, platform: str) -> tuple[set[str], bool]:
@@ -102,19 +123,26 @@ def _sync_as_windows(descriptor):
     os.fsync(descriptor)
 
 
-def _build_views(platform: str) -> dict[str, ModuleType | None]:
+def _build_views(platform: str, missing_names) -> dict[str, ModuleType | None]:
     """Return what Edgewater gets for each module that differs between platforms. None is a missing module."""
     import ctypes
 
-    windows_calls = {"os": {"open": _open_as_windows, "fsync": _sync_as_windows}} if platform == "win32" else {}
+    if platform == "darwin":
+        mac = runpy.run_path(str(Path(__file__).resolve().parent / "fakes" / "macos.py"))
+        sys.addaudithook(mac["check_bind"])
+        replaced, c_library = mac["REPLACED_NAMES"], mac["C_LIBRARY"]
+    else:
+        replaced = {"os": {"open": _open_as_windows, "fsync": _sync_as_windows}}
+        c_library = SimpleNamespace()
+
+    system = {"darwin": "Darwin", "win32": "Windows"}[platform]
     views = {
         "sys": _PlatformModule(sys, (), platform=platform),
-        # Edgewater loads the C library only for calls of Linux.
-        "ctypes": _PlatformModule(ctypes, (), CDLL=lambda _name: SimpleNamespace()),
+        "platform": _PlatformModule(importlib.import_module("platform"), (), system=lambda: system),
+        "ctypes": _PlatformModule(ctypes, (), CDLL=lambda _name, **_options: c_library),
     }
-    for name in _PLATFORM_MODULES:
-        hidden, is_missing = find_missing_names(name, platform)
-        view = _PlatformModule(importlib.import_module(name), hidden, **windows_calls.get(name, {}))
+    for name, (hidden, is_missing) in missing_names.items():
+        view = _PlatformModule(importlib.import_module(name), hidden, **replaced.get(name, {}))
         views[name] = None if is_missing else view
     return views
 
@@ -123,26 +151,34 @@ def _is_own(module_name: str) -> bool:
     return module_name.partition(".")[0] in _OWN_PACKAGES
 
 
+def _get_module_name(namespace) -> str:
+    """Return a module's real name, also if it was started with `-m`."""
+    return getattr(namespace.get("__spec__"), "name", namespace.get("__name__", ""))
+
+
 def _hide_linux_files(event, arguments):
-    if event not in ("open", "os.listdir", "os.scandir", "os.mkdir") or not str(arguments[0]).startswith(
-        _LINUX_FOLDERS
-    ):
+    if event not in ("open", "os.listdir", "os.scandir", "os.mkdir"):
+        return
+    if not f"{arguments[0]}/".startswith(_LINUX_FOLDERS):
         return
     frame = sys._getframe(1)
-    while frame.f_globals.get("__name__", "").partition(".")[0] in sys.stdlib_module_names:
+    while _get_module_name(frame.f_globals).partition(".")[0] in sys.stdlib_module_names:
         frame = frame.f_back
-    if _is_own(frame.f_globals.get("__name__", "")):
+    if _is_own(_get_module_name(frame.f_globals)):
         raise FileNotFoundError(errno.ENOENT, "No such file or directory", str(arguments[0]))
 
 
-def imitate(platform: str) -> None:
+def imitate(platform: str, missing_names=None) -> None:
     """Make the modules of Edgewater that are imported from now on see `platform`."""
     assert not any(map(_is_own, sys.modules)), "Edgewater has already seen the real platform"
-    views = _build_views(platform)
+    if builtins.__import__.__name__ == "import_for_platform":
+        return  # Python reads the .pth files of an environment twice.
+
+    views = _build_views(platform, missing_names or _find_all_missing_names(platform))
     real_import = builtins.__import__
 
     def import_for_platform(name, globals=None, locals=None, fromlist=(), level=0):
-        if level or name not in views or not _is_own((globals or {}).get("__name__", "")):
+        if level or name not in views or not _is_own(_get_module_name(globals or {})):
             return real_import(name, globals, locals, fromlist, level)
         if views[name] is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)

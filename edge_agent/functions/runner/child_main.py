@@ -2,7 +2,7 @@
 
 The process is forked by the fork server or started as a new interpreter, and talks to the agent over a socket. It
 imports neither SQLite nor MQTT. It exits on Stop or when the socket closes. If the agent dies while user code is busy,
-the kernel kills it (PR_SET_PDEATHSIG).
+it is killed (see `set_orphan_signal()`).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from edge_agent.functions.tracebacks import TracebackFilter
 from edge_agent.functions.user_errors import format_user_error, locate_error
 from edge_agent.working_folder import enter_working_folder
 from edgewater.system.clock import SystemClock
+from edgewater.system.operating_system import set_orphan_signal
 
 from .function_runner import FunctionRunner
 
@@ -28,10 +29,7 @@ __all__ = ["exit_with_parent", "main", "serve"]
 
 _AGENT_GONE = (EOFError, BrokenPipeError, ConnectionResetError)
 _LOAD_POLL_S = 60.0
-_PR_SET_PDEATHSIG = 1
-_libc = ctypes.CDLL(None)
-_prctl = _libc.prctl
-_malloc_trim = getattr(_libc, "malloc_trim", None)  # Only glibc has it.
+_malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # Only glibc has it.
 
 
 class _Runnable(Protocol):
@@ -41,7 +39,7 @@ class _Runnable(Protocol):
 
 def exit_with_parent(parent_pid: int) -> None:
     """Ask the kernel to kill this process when its parent exits. Raise SystemExit if `parent_pid` is already gone."""
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    set_orphan_signal(signal.SIGKILL)
     if os.getppid() != parent_pid:
         raise SystemExit(0)
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+from edgewater.system.operating_system import guard_child
 from edgewater.system.processes.service_environment import get_child_output
 
 __all__ = [
@@ -88,6 +89,7 @@ def start_process() -> tuple[SpawnedProcess, socket.socket]:
             start_new_session=True,
             env=build_function_environment(),
         )
+    guard_child(process.pid, signal.SIGKILL)
     raise_oom_score(process.pid)
     agent_end.setblocking(False)
     return process, agent_end

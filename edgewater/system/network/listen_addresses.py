@@ -11,6 +11,7 @@ import os
 import socket
 
 from edgewater.errors import StopError
+from edgewater.system.operating_system import set_keepalive_idle
 
 __all__ = ["client_host", "enable_tcp_keepalive", "format_host_port", "is_loopback", "listen_error"]
 
@@ -63,7 +64,7 @@ def enable_tcp_keepalive(connection: socket.socket | None, quiet_s: float = 0.0)
     if connection is not None:
         idle_s = min(max(KEEPALIVE_AFTER_S, round(quiet_s)), _KEEPALIVE_AFTER_MAX_S)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+        set_keepalive_idle(connection, idle_s)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_EVERY_S)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_TRIES)
 

@@ -18,6 +18,7 @@ import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.limits import KIB
+from edgewater.system.operating_system import set_keepalive_idle
 from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.http_proxy import HttpProxy, open_connection
 from edgewater.tls.sockets import start_tls
@@ -128,8 +129,7 @@ class TruncatingPahoClient(BasePahoClient):
 
         self._probe_s = probe_s
         if probe_s:
-            idle_option = getattr(socket, "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE")
-            sock.setsockopt(socket.IPPROTO_TCP, idle_option, probe_s)
+            set_keepalive_idle(sock, probe_s)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_RETRY_S)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _PROBES_MAX)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, bool(probe_s))

@@ -1,6 +1,6 @@
 """Check whether a process is alive and how much memory it uses.
 
-The information comes from Linux's /proc. Without /proc, a process counts as alive if it can be sent a signal.
+The information comes from Linux's /proc or from macOS. Without it, a process counts as alive if it can be signaled.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ import contextlib
 import os
 import time
 from pathlib import Path
+
+from edgewater.system.operating_system import IS_MACOS
 
 __all__ = ["is_alive", "memory_bytes"]
 
@@ -50,6 +52,11 @@ def _is_before_init(at_s: float) -> bool:
 
 def _read_stat(pid: int) -> tuple[str, float] | None:
     """Return the state of a process and its start time in Unix seconds, or None if they are unavailable."""
+    if IS_MACOS:
+        from edgewater.system.macos import read_process_state
+
+        return read_process_state(pid)
+
     with contextlib.suppress(OSError, ValueError, IndexError):
         # The process name in parentheses may contain any character, so split after the last parenthesis.
         fields = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
@@ -69,6 +76,11 @@ def _read_proc_file(pid: int, name: str) -> bytes:
 
 def memory_bytes(pid: int) -> int | None:
     """Return the resident memory of a process, or None if it is unavailable."""
+    if IS_MACOS:
+        from edgewater.system.macos import read_resident_bytes
+
+        return read_resident_bytes(pid)
+
     with contextlib.suppress(OSError, ValueError, IndexError):
         return int(_read_proc_file(pid, "statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None

@@ -9,7 +9,6 @@ Limits: the run directory is read every INTERVAL_S.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import json
 import logging
 import os
@@ -25,6 +24,7 @@ from edgewater.errors import EdgewaterError
 from edgewater.status.jobs import EngineStatus, RunnerEntry, StepsEntry
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import SystemClock
+from edgewater.system.operating_system import set_orphan_signal
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from edgewater.system.processes.service_environment import apply_log_format
 from edgewater.system.processes.stop_signals import handle_stop_signals
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 1.0
-_PR_SET_PDEATHSIG = 1
 
 
 class _HostedJob:
@@ -157,7 +156,7 @@ class _EngineProcess:
 
 
 def _main(worker_pid: int) -> int:
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    set_orphan_signal(signal.SIGKILL)
     if os.getppid() != worker_pid:
         return 0  # The worker died before the kernel was asked to pass that on.
 

@@ -15,6 +15,7 @@ import dataclasses
 import json
 import logging
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -26,6 +27,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import EdgewaterError
 from edgewater.status.status_file import remove_status
 from edgewater.system.backoff import Backoff
+from edgewater.system.operating_system import guard_child
 from edgewater.system.processes.allocators import get_allocator_variables
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -124,6 +126,7 @@ class EngineLauncher:
             env={**os.environ, **get_allocator_variables()},
             start_new_session=True,  # A Ctrl-C in the terminal reaches only the worker.
         )
+        guard_child(self._process.pid, signal.SIGKILL)
         _log.info("started the engine (process %d)", self._process.pid)
         self._send(dataclasses.asdict(self._settings))
 

@@ -1,6 +1,6 @@
 """Carry the requests of an engine to a runner in another process, over a Unix socket.
 
-The socket's name is abstract, so no file is left after a kill. Any local user could connect to such a name, so both
+On Linux the socket's name is abstract, so no file is left after a kill. Any local user could connect to it, so both
 sides check that the other belongs to the same user. A message is its length in 8 bytes, followed by MessagePack.
 """
 
@@ -19,6 +19,7 @@ from edgewater.errors import RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.status.jobs import RunnerEntry
+from edgewater.system.operating_system import bind_local_socket, get_local_address, read_peer_user
 from stream_jobs.engine.steps.protocol import JobDescription, RunReply, RunRequest, StepRunner
 
 __all__ = ["RemoteRunner", "RunnerServer"]
@@ -26,7 +27,6 @@ __all__ = ["RemoteRunner", "RunnerServer"]
 _log = logging.getLogger("edgewater.worker")
 
 _LENGTH = struct.Struct("<Q")
-_CREDENTIALS = struct.Struct("iII")
 
 
 class RunnerServer:
@@ -37,7 +37,7 @@ class RunnerServer:
         address = f"edgewater-runner-{secrets.token_hex(16)}"
         self.fields = {"address": address, "job": msgspec.to_builtins(runner.describe())}
         self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(f"\0{address}")
+        bind_local_socket(self._listener, address)
         self._listener.listen()
         self._is_unused = threading.Event()
         self._is_unused.set()
@@ -85,7 +85,7 @@ class RemoteRunner:
         try:
             if (connection := self._connection) is None:
                 connection = self._connection = socket.socket(socket.AF_UNIX)
-                connection.connect(f"\0{self._address}")
+                connection.connect(get_local_address(self._address))
                 _check_peer(connection)
             _send(connection, request)
             return msgspec.msgpack.decode(_receive(connection), type=prepare_type(RunReply))
@@ -100,7 +100,7 @@ class RemoteRunner:
 
 
 def _check_peer(connection: socket.socket) -> None:
-    _, user, _ = _CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+    user = read_peer_user(connection)
     if user != os.geteuid():
         raise PermissionError(f"the other process belongs to user {user}")
 

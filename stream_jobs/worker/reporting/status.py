@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Mapping
 from typing import Any
 
 from edgewater.status.jobs import PartitionEntry
+from edgewater.system.processes.process_state import memory_bytes
 from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 
 __all__ = ["build_status_fields"]
-
-_PAGE_BYTES = 4096
 
 
 def build_status_fields(
@@ -41,7 +41,7 @@ def build_status_fields(
         "cpu_s": _round_phase_times(writer.phases.cpu_s),
         "elapsed_s": _round_phase_times(writer.phases.elapsed_s),
         "process_cpu_s": round(time.process_time(), 3),
-        "rss_bytes": _read_resident_bytes(),
+        "rss_bytes": memory_bytes(os.getpid()),
     }
 
 
@@ -52,12 +52,3 @@ def _describe_partition(offset: int, end: int | None) -> PartitionEntry:
 def _round_phase_times(seconds: Mapping[str, float]) -> dict[str, float]:
     # Iterate over a copy, because other threads may add a phase concurrently.
     return {phase: round(value, 4) for phase, value in sorted(dict(seconds).items())}
-
-
-def _read_resident_bytes() -> int | None:
-    """Return the resident memory of this process, or None if the system does not report it."""
-    try:
-        with open("/proc/self/statm", encoding="ascii") as statm:
-            return int(statm.read().split()[1]) * _PAGE_BYTES
-    except OSError:
-        return None

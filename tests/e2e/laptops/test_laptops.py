@@ -155,7 +155,14 @@ def test_function_with_a_package_is_deployed_and_configured(laptop, fleet, tmp_p
     fleet.wait(lambda: "measuring" in laptop("edgewater", "logs", "pump-7"), "the device's log")
 
 
-@pytest.mark.parametrize("command", ["up", "demo --plant", "status", "agent run", "agent install", "worker run"])
+@pytest.mark.parametrize(
+    ("laptop", "command"),
+    [
+        *[("win32", command) for command in ("up", "demo --plant", "status", "agent run", "worker run")],
+        *[(platform, "agent install") for platform in PLATFORMS],
+    ],
+    indirect=["laptop"],
+)
 def test_command_that_needs_linux_says_so_in_one_line(laptop, tmp_path, command) -> None:
     (line,) = laptop("edgewater", *command.split(), status=1).splitlines()
     assert line.startswith("edgewater: this command needs Linux;")
