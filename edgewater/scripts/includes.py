@@ -15,7 +15,7 @@ import sys
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path, PurePath, PurePosixPath
 
 from edgewater.errors import RejectError, quote_value
 
@@ -72,8 +72,8 @@ def _match_pattern(folder: Path, pattern: str) -> list[str]:
         pattern = f"{glob.escape(pattern)}/**"
     elif os.path.lexists(folder / pattern):
         return [pattern]
-    paths = map(PurePosixPath, glob.iglob(pattern, root_dir=folder, recursive=True))
-    return [str(path) for path in paths if "__pycache__" not in path.parts and not (folder / path).is_dir()]
+    paths = map(PurePath, glob.iglob(pattern, root_dir=folder, recursive=True))
+    return [path.as_posix() for path in paths if "__pycache__" not in path.parts and not (folder / path).is_dir()]
 
 
 def check_local_imports(script: Path, included: Iterable[str]) -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import glob
 import os
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 
 import pytest
 
@@ -36,6 +37,14 @@ def script(tmp_path: Path) -> Path:
 )
 def test_pattern_expands_to_visible_files_without_the_script(script: Path, pattern: str, names: str) -> None:
     assert expand_includes(script, [pattern]) == {name: script.parent / name for name in names.split()}
+
+
+def test_matches_on_windows_get_the_names_that_a_device_uses(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    matches = [name.replace("/", "\\") for name in glob.glob("lib/**", root_dir=script.parent, recursive=True)]
+    monkeypatch.setattr(glob, "iglob", lambda *_, **__: matches)
+    monkeypatch.setattr("edgewater.scripts.includes.PurePath", PureWindowsPath)
+
+    assert list(expand_includes(script, ["lib"])) == ["lib/__init__.py", "lib/a.py", "lib/deep/b.py"]
 
 
 @pytest.mark.parametrize("pattern", ["../outside.txt", "lib/../../*", "/", "", "lib\\a.py", "a\0"])
