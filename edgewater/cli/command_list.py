@@ -101,11 +101,11 @@ COMMANDS = {
 
 EVERYDAY_GROUPS = {
     "get started": ("init", "up", "check", "demo"),
-    "collect": ("agent", "deploy", "import"),
+    "collect": ("agent", "deploy", "mapping", "import"),
     "use the data": ("query", "alarms"),
-    "monitor": ("status", "devices", "logs"),
+    "operate": ("status", "devices", "logs", "doctor", "backup", "repair"),
 }
-"""The headings of `edgewater --help`, with the commands that it describes. It only names the others."""
+"""The headings of `edgewater --help`, with their commands."""
 
 GROUPS = {
     "get started": ("init", "up", "check", "demo", "import", "query", "console"),
@@ -131,7 +131,6 @@ _USAGE = "usage: edgewater COMMAND [options]\n"
 _SHORT_HELP_FOOTER = """
 `edgewater help COMMAND` explains a command; `edgewater help --all` lists all.
 """
-_LINE_CHARACTERS_MAX = 80
 _FULL_HELP_FOOTER = """
 which health check to use (start with status):
   status           Are the services running and keeping up?
@@ -140,8 +139,7 @@ which health check to use (start with status):
   lake status      Up to when is each device's data complete?
   check            Do the project's files have mistakes?
   doctor           What is wrong with this server or device?
-  agent doctor     What is wrong with the agent that is installed here?
-  lake doctor      Are the tables damaged, and can they be repaired?
+  repair           Are files of this stopped server damaged? It repairs them.
   cluster status   Are Kafka's nodes and replicas healthy?
   shards status    Is the load spread evenly across partitions?
   kafka status     Are the nodes started by `kafka up` running?
@@ -167,18 +165,7 @@ def help_text(*, everything: bool = False) -> str:
     sections = [f"{title}:\n{_format_commands(names)}" for title, names in groups.items()]
     if everything:
         return f"{_USAGE}\n" + "\n".join(sections) + _FULL_HELP_FOOTER
-    return _USAGE + "".join(sections) + _format_other_commands() + _SHORT_HELP_FOOTER
-
-
-def _format_other_commands() -> str:
-    """Name the commands that the short help does not describe. `textwrap` would import `re`, which is slow."""
-    everyday = {name for names in EVERYDAY_GROUPS.values() for name in names}
-    lines = ["more:"]
-    for name in sorted(COMMANDS.keys() - everyday):
-        if len(f"{lines[-1]} {name}") > _LINE_CHARACTERS_MAX:
-            lines.append(" ")
-        lines[-1] += f" {name}"
-    return "\n".join(lines) + "\n"
+    return _USAGE + "".join(sections) + _SHORT_HELP_FOOTER
 
 
 def _format_commands(names: tuple[str, ...]) -> str:

@@ -175,13 +175,11 @@ class TestCommands:
         assert len(lines) < 24
         assert max(map(len, lines)) <= 80
 
-        everyday, _, rest = "\n".join(lines).partition("\nmore:")
-        described = re.findall(r"^  (\w+)", everyday, re.MULTILINE)
-        only_named = rest.partition("\n\n")[0].split()
+        described = re.findall(r"^  (\w+)", "\n".join(lines), re.MULTILINE)
         assert described[:3] == ["init", "up", "check"]
-        assert len(described) == 12
-        assert {"deploy", "alarms", "query", "status"} <= set(described)
-        assert sorted([*described, *only_named]) == sorted(COMMANDS)
+        assert {"deploy", "alarms", "query", "status", "doctor", "repair"} <= set(described)
+        assert {"mqtt", "log", "bridge", "worker", "controller"}.isdisjoint(" ".join(lines).split())
+        assert "`edgewater help --all`" in lines[-1]
 
     @pytest.mark.parametrize("words", [["help", "--all"], ["--help", "--all"], ["--debug", "--help", "--all"]])
     def test_full_help_lists_every_command_in_one_group(
@@ -195,7 +193,7 @@ class TestCommands:
 
     def test_health_check_guide_names_existing_commands(self) -> None:
         commands = re.findall(r"^  (\S+) ?(\S*)  +[A-Z].*\?", help_text(everything=True), re.MULTILINE)
-        assert len(commands) == 11
+        assert len(commands) == 10
         for command, subcommand in commands:
             assert command in COMMANDS
             assert not subcommand or subcommand in command_parser(command).subcommands
