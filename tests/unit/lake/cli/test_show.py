@@ -89,7 +89,9 @@ def test_show_reports_unpublished_and_rejected_transactions(
 def test_show_explains_why_a_number_is_not_a_transaction(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(RejectError, match="record 2 is not a transaction but a lease; `edgewater lake log` lists all"):
         _run("show", "2", "--dir", here.location)
-    with pytest.raises(RejectError, match="there is no transaction 99 yet, the last record is 4"):
+    # A slow commit renews its lease, which adds records.
+    last_number = len(here._commits.coordinator._log.records())
+    with pytest.raises(RejectError, match=f"there is no transaction 99 yet, the last record is {last_number}$"):
         _run("show", "99", "--dir", here.location)
     with pytest.raises(RejectError, match="transactions are numbered from 1, there is no 0"):
         _run("show", "0", "--dir", here.location)
