@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 builds, tests and publishes the packages and the images; see "Releases" in CONTRIBUTING.md.
+# A tag such as v1.2.3 builds, tests and publishes the packages and the images; see docs/internals/releases.md.
 # The jobs that may publish run none of the project's code, and upload the very files that were tested.
 name: Release
 
