@@ -1,4 +1,4 @@
-"""The calls and constants that differ between Linux and macOS. docs/install.md lists what is weaker on macOS.
+"""The calls and constants that differ between Linux and macOS. docs/reference/tested.md lists what is weaker.
 
 Windows can import this module too. ctypes costs 1 MB, so it is imported only when needed.
 """
