@@ -116,7 +116,7 @@ def _unknown_command_message(name: str) -> str:
     suggestion = next((command for command, words in _SYNONYMS.items() if name.lower() in words.split()), None)
     suggestion = suggestion or find_closest_name(name, [*COMMANDS, "help"])
     hint = f"did you mean {suggestion}? " if suggestion else f"the commands are {', '.join(COMMANDS)}; "
-    return f"there is no command {name[:80]!r}; {hint}`edgewater --help` shows more"
+    return f"there is no command {name[:80]!r}; {hint}`edgewater help --all` shows more"
 
 
 def _configure_logging(debug: bool) -> None:
