@@ -43,6 +43,7 @@ def try_answers(
     """
     survey = ambiguity.survey
     is_small = survey.rows * len(survey.columns) <= CELLS_MAX if survey else path.stat().st_size <= _BYTES_MAX
+
     trials: list[_Trial] = []
     errors: list[Exception] = []
     for answer in ambiguity.answers:
@@ -54,13 +55,16 @@ def try_answers(
                 plan = assign_column_roles(survey, apply_answer(options, answer.field, answer.value), [])
         except AmbiguousFileError as following:
             if following.subject == ambiguity.subject:
+                # This answer leaves the question open. One that leads to another question still works.
                 continue
         except (SettingsError, StopError) as error:
             errors.append(error)
             continue
         trials.append(_Trial(answer, plan))
+
     if not trials:
         raise errors[0] if errors else StopError(f"{path}: {ambiguity.subject}")
+
     first = trials[0].answer
     # An acceptance is the user's to give, and so is the only answer that a question came with.
     is_open = (
@@ -68,6 +72,7 @@ def try_answers(
     )
     if is_small and is_open and all(_give_same_readings(path, trials[0].plan, other.plan) for other in trials[1:]):
         return first
+
     answers = [msgspec.structs.replace(answer, rows=tuple(_sample_rows(path, plan))) for answer, plan in trials]
     return Question(subject=f"{path}: {ambiguity.subject}", answers=tuple(answers))
 

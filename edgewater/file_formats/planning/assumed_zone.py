@@ -10,7 +10,10 @@ __all__ = ["assume_zone", "describe_assumed_zone", "has_assumed_zone"]
 
 
 def describe_assumed_zone(zone: str) -> str:
-    """Return the end of the note by which a plan says that its zone is assumed."""
+    """Return the end of the note by which a plan says that its zone is assumed.
+
+    These words are part of the stored format: a saved plan has no other record that its zone was assumed.
+    """
     return f"they are taken as {zone} (--timezone)"
 
 

@@ -63,9 +63,11 @@ class ColumnProfile:
         shape_counts = count_shapes(cells)
         new = shape_counts.keys() - self.examples.keys()
         if new and len(self.examples) + len(new) > SHAPES_MAX:
+            # Free text has any number of shapes, so the surplus is only counted, which bounds the memory.
             self.other_cells += sum(shape_counts.pop(shape) for shape in new)
             new = set()
         self.shapes.update(shape_counts)
+
         if new:
             without_example = set(new)
             for cell, line, shape in zip(cells, lines, map(cell_shape, cells), strict=True):
@@ -74,6 +76,7 @@ class ColumnProfile:
                     without_example.discard(shape)
                     if not without_example:
                         break
+
         if len(self.distinct) < DISTINCT_MAX:
             self.distinct.update(itertools.islice(_count_cells(cells), DISTINCT_MAX))
         if any(map(_LARGE_NEGATIVE.fullmatch, shape_counts)):
@@ -191,6 +194,7 @@ def profile_file(path: Path, table: TableFormat, on_block: Callable[[FileProfile
     columns = [ColumnProfile() for _ in header]
     profile: FileProfile | None = None
     dates: dict[int, DateProfile] = {}
+
     for block in blocks(path, table, FilePosition(), header=header if table.format == "json" else None):
         columns += [ColumnProfile() for _ in header[len(columns) :]]
         for index, cells in enumerate(block.columns):
@@ -198,6 +202,7 @@ def profile_file(path: Path, table: TableFormat, on_block: Callable[[FileProfile
                 columns[index].add(cells, block.lines)
                 if index in dates or any(map(AMBIGUOUS_DATE.match, columns[index].shapes)):
                     dates.setdefault(index, DateProfile()).add(index, block)
+
         if profile is None and block.lines:
             named = msgspec.structs.replace(table, header=tuple(header))
             profile = FileProfile(named, columns, dates, block, file=str(path))
@@ -207,8 +212,11 @@ def profile_file(path: Path, table: TableFormat, on_block: Callable[[FileProfile
             profile.bad += block.bad[: 100 - len(profile.bad)]
             profile.last_line = block.lines[-1] if block.lines else profile.last_line
             on_block(profile, block)
+
     if profile is None:
         return FileProfile(table, columns, dates, Block([()] * len(header), (), [], 0, 0), file=str(path))
+
+    # Later JSON records may have added fields that the first block lacks.
     if len(header) > len(profile.head.columns):
         empty = [[""] * len(profile.head.lines)] * (len(header) - len(profile.head.columns))
         profile.head = profile.head._replace(columns=[*profile.head.columns, *empty])

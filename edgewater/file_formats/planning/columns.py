@@ -59,16 +59,21 @@ class ClassifiedColumn:
         self.numbers = 0
         self.switches = 0
         """The number of cells such as on and off, which also become numbers."""
+
         for shape, count in survey.shapes.items():
             text = shape.strip()
-            if not text or text.lower() in MISSING_MARKERS or survey.examples[shape][0].strip() == name:
+            if not text or text.lower() in MISSING_MARKERS:
                 continue
+            example, _ = survey.examples[shape]
+            if example.strip() == name:  # The header is repeated among the rows.
+                continue
+
             self.filled += count
             if is_number(split_unit(text)[0]):
                 self.numbers += count
                 continue
             self.switches += count * (text.lower() in BOOLEAN_WORDS)
-            kind = classify_time(survey.examples[shape][0])
+            kind = classify_time(example)
             self.kinds[kind.what] += count
             self.open |= kind.open
 

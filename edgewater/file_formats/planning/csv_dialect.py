@@ -35,6 +35,17 @@ _LONE_MARKERS = frozenset("#%!;*")
 """The characters that begin a header line of space-separated names without being a name."""
 
 
+class _Score(NamedTuple):
+    """How much a layout looks like a table. Scores are compared field by field, so the most important comes first."""
+
+    has_time_cells: bool = False
+    fitting_share: float = 0.0
+    """The share of the rows that have the table's width."""
+    typed_share: float = 0.0
+    """That share, multiplied by the share of the columns that do not hold words."""
+    header_fits: bool = False
+
+
 class TableLayout(NamedTuple):
     """A candidate table: the rows from index `first` on have `width` cells for the columns `names`."""
 
@@ -46,7 +57,7 @@ class TableLayout(NamedTuple):
     """Whether an unquoted decimal comma splits each value into two cells."""
     comments: bool = False
     date_pattern: str = ""
-    score: tuple[float, ...] = ()
+    score: _Score = _Score()
     trouble: str = ""
     """An explanation if the header does not match the rows."""
     header: int = -1
@@ -59,7 +70,12 @@ class TableLayout(NamedTuple):
     """The number of cells in the shortest of the first rows, if those omit their empty last cells."""
 
 
-def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tuple[Dialect, TableLayout] | None:
+class DetectedTable(NamedTuple):
+    dialect: Dialect
+    layout: TableLayout
+
+
+def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> DetectedTable | None:
     """Return the dialect that gives the best-scoring table, with that table's layout, or None if none gives a table.
 
     `header` is "first" if the first line has the names, "none" if no line has, and "" if that is to be detected.
@@ -69,7 +85,9 @@ def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tu
         skipped += 1
     sep_line = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
     if sep_line is not None:
+        # Excel's sep= line is emptied instead of removed, so that the other lines keep their numbers.
         lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
+
     candidates: tuple[str, ...]
     if delimiter:
         candidates = (delimiter,)
@@ -77,32 +95,43 @@ def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> tu
         candidates = (sep_line[1],)
     else:
         candidates = tuple(_DELIMITERS)
-    best: tuple[Dialect, TableLayout] | None = None
+
+    quotes = ('"', "'") if any("'" in line for line in lines[:20]) else ('"',)
+    best: DetectedTable | None = None
     for candidate in candidates:
-        if candidate in _SPACED:
-            spaced = None if best is not None and best[1].score[0] else _detect_spaced(lines, candidate, header)
-            if spaced is not None and (best is None or spaced[1].score > best[1].score):
-                best = spaced
-            continue
-        for quote in ('"', "'") if any("'" in line for line in lines[:20]) else ('"',):
-            dialect = Dialect(candidate, quote)
-            bad: list[int] = []
-            rows = _split_lines(lines, dialect, bad)
-            layout = detect_layout(rows, header)
-            if layout is not None:
-                # Count a malformed line directly below the header as data, so that it is reported.
-                above = max((index for index, row in enumerate(rows[: layout.first]) if row), default=-1)
-                layout = layout._replace(first=min([layout.first, *(index for index in bad if index > above)]))
-            if layout is not None and (best is None or layout.score > best[1].score):
-                best = dialect, layout
-    if "spaces" in candidates and (best is None or best[1].score < (False, 0.5)):
+        if candidate not in _SPACED:
+            for quote in quotes:
+                best = _choose_better(best, _detect_delimited(lines, Dialect(candidate, quote), header))
+        elif best is None or not best.layout.score.has_time_cells:
+            best = _choose_better(best, _detect_spaced(lines, candidate, header))
+
+    is_poor = best is None or best.layout.score < _Score(has_time_cells=False, fitting_share=0.5)
+    if is_poor and "spaces" in candidates:
         return _detect_spaced(lines, "spaces", header, fitting_min=0.8) or best
     return best
 
 
-def _detect_spaced(
-    lines: Sequence[str], delimiter: str, header: str, fitting_min: float = 1.0
-) -> tuple[Dialect, TableLayout] | None:
+def _choose_better(best: DetectedTable | None, other: DetectedTable | None) -> DetectedTable | None:
+    """Return the table with the higher score, or `best` in a tie."""
+    if best is None or (other is not None and other.layout.score > best.layout.score):
+        return other
+    return best
+
+
+def _detect_delimited(lines: Sequence[str], dialect: Dialect, header: str) -> DetectedTable | None:
+    malformed: list[int] = []
+    rows = _split_lines(lines, dialect, malformed)
+    layout = detect_layout(rows, header)
+    if layout is None:
+        return None
+
+    # Count a malformed line directly below the header as data, so that it is reported.
+    above = max((index for index, row in enumerate(rows[: layout.first]) if row), default=-1)
+    first = min([layout.first, *(index for index in malformed if index > above)])
+    return DetectedTable(dialect, layout._replace(first=first))
+
+
+def _detect_spaced(lines: Sequence[str], delimiter: str, header: str, fitting_min: float = 1.0) -> DetectedTable | None:
     """Return the dialect and layout of a space-separated table, or None if too few rows have its number of cells."""
     dialect = Dialect(delimiter)
     if delimiter == "aligned":
@@ -110,14 +139,17 @@ def _detect_spaced(
         dialect = dialect._replace(cuts=find_column_gaps(filled[-max(2, len(filled) - 1) :]))
         if not dialect.cuts or "\t" in "".join(filled):
             return None
+
     rows = _split_lines(lines, dialect)
     layout = detect_layout(rows, header)
     if layout is not None and layout.trouble and _is_short_title(layout.names):
-        layout = layout._replace(names=("",) * layout.width, units=(), trouble="", score=(*layout.score[:-1], True))
+        score = layout.score._replace(header_fits=True)
+        layout = layout._replace(names=("",) * layout.width, units=(), trouble="", score=score)
     if layout is None or layout.trouble or len(layout.names) != layout.width:
         return None
+
     sizes = [len(row) for row in _first_table(rows[layout.first :], header) if row and not is_comment(row)]
-    return (dialect, layout) if sizes.count(layout.width) >= fitting_min * len(sizes) else None
+    return DetectedTable(dialect, layout) if sizes.count(layout.width) >= fitting_min * len(sizes) else None
 
 
 def _is_short_title(names: Sequence[str]) -> bool:
@@ -144,6 +176,7 @@ def detect_layout(rows: Sequence[Sequence[str]], header: str = "") -> TableLayou
     if 2 * len(comments) > len(filled) + 1 and len(filled) - len(comments) < 2:
         comments = []
     content_rows = sorted({*filled} - {*comments})
+
     lengths = Counter(len(rows[index]) for index in content_rows)
     best: TableLayout | None = None
     for width in sorted(lengths, key=lambda width: -lengths[width] * (width - 1))[:4]:
@@ -171,17 +204,20 @@ def _layout_for_width(
             break
     else:
         kinds = [_column_kind([rows[index][column] for index in body[len(body) // 2 :]]) for column in range(width)]
+
     data_rows = [index for index in body if _is_data_row(rows[index], kinds)]
     if not data_rows:
         return None
+
     first = data_rows[0] if header else _skip_preamble(rows, body, data_rows, kinds)
     fitting = sum(index >= first for index in body) / sum(index >= first for index in content_rows)
     typed_share = sum(kind != "word" for kind in kinds) / width
-    score = ("time" in kinds, round(fitting, 1), round(fitting * typed_share, 1))
+
     before = [index for index in content_rows if index < first]
     if short_rows := _find_short_rows(rows, before, kinds):
         first = short_rows[0]
         before = before[: -len(short_rows)]
+
     if header == "none":
         layout = TableLayout((), (), first, width)
     elif header == "first":
@@ -192,14 +228,20 @@ def _layout_for_width(
         if not layout.names or layout.trouble or not any(map(is_time_heading, layout.names)):
             below = before[-1] if layout.names else -1
             layout = _commented_header(rows, [at for at in comments if below < at < first], first, kinds) or layout
+
     names = layout.names or ("",) * width
     has_times = "time" in kinds or any(map(is_time_heading, names))
     short_width = min((len(rows[index]) for index in short_rows), default=0)
     if sum(len(rows[index]) == short_width for index in content_rows) > 1:  # A single row may have been cut off.
         layout = layout._replace(short_width=short_width)
-    return layout._replace(
-        names=names, comments=bool(comments), score=(*score, not layout.trouble), has_times=has_times
+
+    score = _Score(
+        has_time_cells="time" in kinds,
+        fitting_share=round(fitting, 1),
+        typed_share=round(fitting * typed_share, 1),
+        header_fits=not layout.trouble,
     )
+    return layout._replace(names=names, comments=bool(comments), score=score, has_times=has_times)
 
 
 def _find_short_rows(rows: Sequence[Sequence[str]], before: list[int], kinds: Sequence[str]) -> list[int]:
@@ -296,8 +338,10 @@ def _detect_header(
     lines = {index: _strip_marker(rows[index], len(kinds)) for index in before if not is_filler_row(rows[index])}
     if not lines:
         return TableLayout((), (), first, len(kinds))
+
     is_campbell_toa = len(lines) > 1 and rows[before[0]][0].startswith(("TOA5", "TOACI"))
     if is_campbell_toa:
+        # The first line describes the logger, and the second has the names.
         block = before[1:]
         name_row = 0
     elif name_row is not None:
@@ -306,12 +350,14 @@ def _detect_header(
         block = _header_lines(lines, kinds)
     if not block:
         return TableLayout((), (), first, len(kinds))
+
     header = read_header([lines.get(index, rows[index]) for index in block], _time_columns(kinds), name_row)
     # Rows with a missing or damaged timestamp are still data rows.
     for index in reversed([] if is_campbell_toa else block[header.size :]):
         if classify_cell(rows[index][-1]) == "word":
             break
         first = index
+
     layout = _match_header_to_rows(header.names, header.units, rows, first, kinds)
     return layout._replace(date_pattern=header.date_pattern, header=block[header.size - 1])
 
@@ -325,9 +371,12 @@ def _header_lines(lines: dict[int, Sequence[str]], kinds: Sequence[str]) -> list
         for index in indexes
         if len(lines[index]) == len(kinds) and any(is_time_heading(lines[index][column]) for column in columns)
     ]
+
     # A shorter line of units or a subtitle may stand between the names and the rows.
-    is_subtitle = len(lines[indexes[-1]]) < len(kinds) and not any(map(is_time_heading, lines[indexes[-1]][:1]))
-    end = timed[-1] if timed and (is_subtitle or len(lines[indexes[-1]]) == 1) else indexes[-1]
+    last_cells = lines[indexes[-1]]
+    is_subtitle = len(last_cells) < len(kinds) and not any(map(is_time_heading, last_cells[:1]))
+    end = timed[-1] if timed and (is_subtitle or len(last_cells) == 1) else indexes[-1]
+
     size = len(lines[end])
     block: list[int] = []
     for index in reversed([index for index in indexes if index <= end]):

@@ -39,24 +39,26 @@ def detect_date_order(
         AmbiguousFileError: Several orders fit.
         SettingsError: `--date-order` is invalid.
     """
-    dates = file_columns.survey.dates.get(columns[0].index)
-    if file_columns.options.date_order:
-        if file_columns.options.date_order not in DATE_ORDERS:
-            raise SettingsError(
-                f"--date-order is {quote_value(file_columns.options.date_order)}; use one of {', '.join(DATE_ORDERS)}"
-            )
-        return file_columns.options.date_order
+    if requested := file_columns.options.date_order:
+        if requested not in DATE_ORDERS:
+            raise SettingsError(f"--date-order is {quote_value(requested)}; use one of {', '.join(DATE_ORDERS)}")
+        return requested
+
     if "short_date" in parts:
         return _detect_short_date_order(file_columns, columns[0])
+    dates = file_columns.survey.dates.get(columns[0].index)
     if dates is None or not columns[0].open:
         return ""
+
     orders = dates.orders
     table = file_columns.survey.table
     index = columns[0].index
     if declared := _declared_order(table.date_pattern):
         return declared
-    if (named := _declared_order(" ".join([columns[0].name, *table.units[index : index + 1]]))) in orders:
+    heading = " ".join([columns[0].name, *table.units[index : index + 1]])
+    if (named := _declared_order(heading)) in orders:
         return named
+
     if "." in _date_text(dates.example[0]) and "dmy" in orders:
         # Dates with dots are never month first. A two-digit year may be first or last; it is last if three or more
         # dates all end in the same number.
@@ -66,15 +68,18 @@ def detect_date_order(
         orders = ["dmy", "ymd"]
     if len(orders) > 1 and not dates.failures[orders[0]] and _are_same_in_all(dates.known, orders):
         return ""
+
     # The file's other date columns were written by the same program, so they use the same order.
     for position, other in file_columns.survey.dates.items():
         if len(orders) > 1 and position != index and len(other.orders) == 1 and other.orders[0] in orders:
             return other.orders[0]
+
     if len(orders) > 1:
         continuous = [order for order in orders if _is_continuous(file_columns, order, columns, interval, parts)]
         orders = continuous if len(continuous) == 1 else orders
     if len(orders) == 1:
         return orders[0]
+
     cell, line = dates.example
     answers = [
         Answer(option=f"--date-order {order}", field="date_order", value=order, meaning=_describe_date(cell, order))

@@ -49,26 +49,29 @@ def detect_day_interval(columns: FileColumns, chosen: Sequence[ClassifiedColumn]
     minutes = columns.options.interval
     if minutes and not (re.fullmatch(r"\d{1,4}", minutes) and 0 < int(minutes) <= 1440):
         raise SettingsError(f"--interval is {quote_value(minutes)}; give minutes, as 30")
+
     time_option_count = len(columns.options.time)
     if len(chosen) > 2 or (time_option_count == 1 and not minutes) or not _has_repeated_dates(columns, chosen[0]):
         return NO_INTERVAL
+
     for column in chosen[1:] or [other for other in columns.all if other is not chosen[0]]:
         numbers = _consecutive_numbers(columns, column)
         named = _INTERVAL_NAME.search(column.name) is not None
-        if not numbers or not (
-            minutes
-            or named
-            or (len(numbers) >= _INTERVALS_PER_DAY[0] - 1 and not IDENTIFIER_COLUMN_NAMES.search(column.name))
-        ):
+        if not numbers:
+            continue
+        could_fill_day = len(numbers) >= _INTERVALS_PER_DAY[0] - 1 and not IDENTIFIER_COLUMN_NAMES.search(column.name)
+        if not (minutes or named or could_fill_day):
             continue
         if minutes:
             return DayInterval(column, int(minutes) * 60_000_000, min(numbers))
+
         interval = _interval_from_count(column, numbers)
         is_hour = _HOUR_NAME.search(column.name) is not None and not _HOUR_FRACTION_NAME.search(column.name)
         # HH is the hour at weather stations, and the half hour at meters.
         is_hour |= column.name.strip().lower() == "hh" and len(numbers) <= 25
         if is_hour and (min(numbers) == 0 or max(numbers) < 24):
             return NO_INTERVAL  # These are ordinary hours of the day.
+
         if interval.us and not is_hour and (time_option_count or named):
             length = interval.us // 60_000_000
             columns.notes.append(
@@ -78,6 +81,7 @@ def detect_day_interval(columns: FileColumns, chosen: Sequence[ClassifiedColumn]
         if time_option_count:
             return NO_INTERVAL
         raise _interval_ambiguity(columns, chosen[0], interval, is_hour=is_hour)
+
     # Numbers other than 20240313 count seconds or the like, and so include the time of day.
     if len(chosen) == 1 and all(re.fullmatch(r"\d{8}", cell) for cell in chosen[0].number_examples):
         columns.notes.append(f"{quote_value(chosen[0].name)} has no time of day: all rows of a day are at its midnight")
@@ -116,31 +120,25 @@ def _interval_ambiguity(
     assert interval.column is not None, "the caller detected an interval column"
     name = interval.column.name
     minutes = interval.us // 60_000_000
+
+    start = f"{name} {interval.first} begins at 00:00"
+    if minutes:
+        meaning = f"{start}, each has {count_of(minutes, 'minute')}"
+        as_interval = Answer(option=f"--interval {minutes}", field="interval", value=str(minutes), meaning=meaning)
+    else:
+        meaning = f"{start}, each has MINUTES minutes"
+        as_interval = Answer(option="--interval MINUTES", field="interval", meaning=meaning)
+
     date_option = f"--time {shlex.quote(day.name)}"
-    meaning = f"{name} {interval.first} begins at 00:00"
-    answers = [
-        Answer(
-            option=f"--interval {minutes}",
-            field="interval",
-            value=str(minutes),
-            meaning=f"{meaning}, each has {count_of(minutes, 'minute')}",
-        )
-        if minutes
-        else Answer(option="--interval MINUTES", field="interval", meaning=f"{meaning}, each has MINUTES minutes")
-    ]
     if is_hour:
-        answers.append(
-            Answer(
-                option=f"{date_option} --time {shlex.quote(name)}",
-                field="time",
-                value=f"{day.name}\n{name}",
-                meaning=f"{name} 1 is 01:00, and 24 is the following midnight",
-            )
+        other = Answer(
+            option=f"{date_option} --time {shlex.quote(name)}",
+            field="time",
+            value=f"{day.name}\n{name}",
+            meaning=f"{name} 1 is 01:00, and 24 is the following midnight",
         )
     else:
-        answers.append(
-            Answer(option=date_option, field="time", value=day.name, meaning=f"{name} says nothing about the time")
-        )
-    return AmbiguousFileError(
-        f"column {quote_value(name)} numbers the rows of a day: what does it mean?", answers, columns.survey
-    )
+        other = Answer(option=date_option, field="time", value=day.name, meaning=f"{name} says nothing about the time")
+
+    subject = f"column {quote_value(name)} numbers the rows of a day: what does it mean?"
+    return AmbiguousFileError(subject, [as_interval, other], columns.survey)

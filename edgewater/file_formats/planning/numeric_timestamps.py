@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from decimal import Decimal
+from typing import NamedTuple
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.file_formats.plan import TimePlan
@@ -18,7 +19,7 @@ from .ambiguity import Answer
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 from .compact_times import is_named_as_date
 
-__all__ = ["NumericTimeDetector"]
+__all__ = ["NumericTimeDetector", "TimeScale"]
 
 _SPREADSHEET_ZERO_US = -25_569 * DAY_US
 """1899-12-30, from which spreadsheets count days."""
@@ -27,6 +28,14 @@ _TICKS_ZERO_US = -62_135_596_800_000_000
 _PLAUSIBLE_RANGE_S = (631_152_000, 4_102_444_800)
 """The years 1990 and 2100 in Unix seconds."""
 _HOUR_NAME = re.compile(r"hour|stunde|heure|hora\b|uhr|\bhh\b|\bstd\b", re.IGNORECASE)
+
+
+class TimeScale(NamedTuple):
+    """How numbers become times, in the fields of `TimePlan`. Without a unit, the cells are read as dates."""
+
+    unit: str = ""
+    start_us: int = 0
+    counted: bool = False
 
 
 class NumericTimeDetector:
@@ -75,28 +84,29 @@ class NumericTimeDetector:
             bool(cells) and len(years) == len(cells) and is_time_name(column.name) and (steps <= {1} or steps <= {-1})
         )
 
-    def detect_unit(self, column: ClassifiedColumn) -> tuple[str, int, bool]:
+    def detect_unit(self, column: ClassifiedColumn) -> TimeScale:
         """Return the column's unit, the time that 0 stands for, and whether that time came from `--start`."""
         cells = self._columns.numbers(column)
-        options = self._options
-        if options.start:
+        if self._options.start:
             return self._unit_from_start_option(column)
-        if not options.time_unit:
-            if _is_compact(column.number_examples, (8, 10, 12, 14)) or self.is_year(column):
-                return "", 0, False
-            unit = _unit_by_magnitude(column.number_examples)
-            if _are_rounded(column.number_examples, unit):
-                raise self._rounding_ambiguity(column, unit)
-            if not unit and _is_spreadsheet_days(cells):
-                unit = "days"
-            if unit:
-                return unit, _epoch_for_unit(unit), False
+        if unit := self._options.time_unit:
+            if unit not in MICROSECONDS_PER_UNIT:
+                raise SettingsError(
+                    f"--time-unit is {quote_value(unit)}; use one of {', '.join(MICROSECONDS_PER_UNIT)}"
+                )
+            return TimeScale(unit, _epoch_for_unit(unit))
+
+        if _is_compact(column.number_examples, (8, 10, 12, 14)) or self.is_year(column):
+            return TimeScale()  # Digits such as 20240313 spell a date and count nothing.
+
+        unit = _unit_by_magnitude(column.number_examples)
+        if _are_rounded(column.number_examples, unit):
+            raise self._rounding_ambiguity(column, unit)
+        if not unit and _is_spreadsheet_days(cells):
+            unit = "days"
+        if not unit:
             raise self._elapsed_time_ambiguity(column, cells)
-        if options.time_unit not in MICROSECONDS_PER_UNIT:
-            raise SettingsError(
-                f"--time-unit is {quote_value(options.time_unit)}; use one of {', '.join(MICROSECONDS_PER_UNIT)}"
-            )
-        return options.time_unit, _epoch_for_unit(options.time_unit), False
+        return TimeScale(unit, _epoch_for_unit(unit))
 
     def _rounding_ambiguity(self, column: ClassifiedColumn, unit: str) -> AmbiguousFileError:
         return AmbiguousFileError(
@@ -115,7 +125,7 @@ class NumericTimeDetector:
             self._columns.survey,
         )
 
-    def _unit_from_start_option(self, column: ClassifiedColumn) -> tuple[str, int, bool]:
+    def _unit_from_start_option(self, column: ClassifiedColumn) -> TimeScale:
         zone = self._options.timezone
         try:
             start = TimestampParser(TimePlan(indexes=(0,), zone=zone or "UTC")).parse([[self._options.start]])[0]
@@ -124,7 +134,7 @@ class NumericTimeDetector:
         if start is None:
             raise SettingsError(f"--start is {quote_value(self._options.start)}; write it as 2024-03-13T08:00:00")
         unit = self._options.time_unit or _unit_from_column_name(column.name)
-        return unit, start, True
+        return TimeScale(unit, start, counted=True)
 
     def _elapsed_time_ambiguity(self, column: ClassifiedColumn, cells: Sequence[str]) -> AmbiguousFileError:
         unit = _unit_from_column_name(column.name)
@@ -136,12 +146,15 @@ class NumericTimeDetector:
                 meaning=f"when it began: the numbers are {unit} since then, as --start 2024-03-13T08:00:00",
             )
         ]
+
         numbers = [float(cell.replace(",", ".")) for cell in cells[:2] if is_float(cell)]
+        # As spreadsheet dates, these are the years 1954 to 2119.
         if numbers and all(20_000 <= number <= 80_000 for number in numbers):
             days = Answer(
                 option="--time-unit days", field="time_unit", value="days", meaning="spreadsheet serial dates"
             )
             answers.insert(0 if is_named_as_date(column) else 1, days)
+
         # A few rows may be from before the clock was set.
         units = Counter(_unit_by_magnitude([cell]) for cell in cells[:200])
         for usual, count in units.most_common(1):
@@ -150,6 +163,7 @@ class NumericTimeDetector:
                 answers.insert(
                     0, Answer(option=f"--time-unit {usual}", field="time_unit", value=usual, meaning=meaning)
                 )
+
         return AmbiguousFileError(
             f"column {quote_value(column.name)} counts from a start ({', '.join(cells[:3])}, ...)",
             answers,

@@ -170,6 +170,7 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
     is_long = _is_long(table.header)
     names = _value_names(table.header)
     notes.append("its columns have types, so names and values are taken as they are")
+
     left_out = []
     if origin := [name for name in table.header if is_long and name in _ORIGIN_COLUMNS]:
         left_out.append(f"{', '.join(origin)}: they say how the rows arrived before")
@@ -178,15 +179,19 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
         left_out.append("column 'device': it names one device; to keep that name, give --device-column device")
     elif not options.device_column:
         notes.append("each row keeps the device that the column 'device' names")
+
     if table.format == "csv" and are_escaped(_sample_texts(profile)):
         notes.append("the ' in front of texts that look like formulas is removed")
         table = msgspec.structs.replace(table, escaped=True, header=tuple(map(unescape_formula, table.header)))
-    columns = tuple(
-        ColumnPlan(name=table.header[at], index=at, texts=is_text, plain=not is_text, exact=True)
-        for name, at in index.items()
-        if name in names
-        for is_text in [at in table.text_columns]
-    )
+
+    columns = []
+    for name, position in index.items():
+        if name in names:
+            is_text = position in table.text_columns
+            columns.append(
+                ColumnPlan(name=table.header[position], index=position, texts=is_text, plain=not is_text, exact=True)
+            )
+
     time = TimePlan(indexes=(index["ts"],))
     if table.format == "excel":  # The other formats have an offset in each time.
         time = msgspec.structs.replace(time, zone=options.timezone or "UTC", folds_by_name=is_long)
@@ -195,7 +200,7 @@ def plan_export(profile: FileProfile, options: FileOptions, notes: list[str]) ->
         time=time,
         device_index=index["device"] if has_devices else None,
         name_index=index["name"] if is_long else None,
-        columns=columns,
+        columns=tuple(columns),
         notes=tuple(notes),
         left_out=tuple(left_out),
     )

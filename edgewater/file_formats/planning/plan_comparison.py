@@ -54,6 +54,7 @@ def describe_plan_change(old: Plan, new: Plan) -> str:
         ("the unit of times", old.time.unit, new.time.unit),
         ("the order of rows", _describe_order(old), _describe_order(new)),
     ]
+
     old_columns = {column.index: column for column in old.columns}
     types = {True: "text", False: "number"}
     for column in new.columns:
@@ -64,6 +65,7 @@ def describe_plan_change(old: Plan, new: Plan) -> str:
             (f"the decimal separator of {column.name}", before.decimal, column.decimal),
             (f"the mark for missing values of {column.name}", before.missing, column.missing),
         ]
+
     for subject, old_value, new_value in decisions:
         if old_value != new_value:
             return f"{subject} was {old_value!r} and is now {new_value!r}"

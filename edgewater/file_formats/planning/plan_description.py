@@ -52,6 +52,7 @@ def describe_plan(plan: Plan) -> str:
     """Return the decisions of a plan for the user to read, one on each line."""
     table = plan.table
     time = plan.time
+
     file_details = [table.format]
     if table.format == "csv":
         delimiter_names = {
@@ -70,6 +71,7 @@ def describe_plan(plan: Plan) -> str:
         file_details.append(f"compressed with {table.packed}")
     if table.member:
         file_details.append(table.member)
+
     lines = [
         f"file      {', '.join(file_details)}; {count_of(plan.row_count, 'row')}",
         f"time      {_describe_time(plan, time)}",
@@ -79,15 +81,17 @@ def describe_plan(plan: Plan) -> str:
         lines.append(f"device    {table.header[plan.device_index]}")
     if plan.name_index is not None:
         lines.append(f"names     in column {' and '.join(table.header[index] for index in plan.name_indexes)}")
+
     for index, column in enumerate(plan.columns):
         details = [column.unit] if column.unit else []
         if column.texts:
             details.append("texts")
         elif column.decimal == ",":
             details.append("decimal comma")
-        lines.append(
-            ("readings  " if not index else " " * 10) + column.name + (f"  ({', '.join(details)})" if details else "")
-        )
+        label = "readings" if index == 0 else ""
+        suffix = f"  ({', '.join(details)})" if details else ""
+        lines.append(f"{label:<10}{column.name}{suffix}")
+
     lines += [f"note      {note}" for note in plan.notes]
     lines += [f"left out  {part}" for part in plan.left_out]
     return "\n".join(map(escape_text, lines))
@@ -123,6 +127,7 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
     table = plan.table
     time = plan.time
     header = [name or f"column {number}" for number, name in enumerate(table.header, start=1)]
+
     words = [part for index in time.indexes for part in ("--time", header[index])]
     if time.order:
         words += ["--date-order", time.order]
@@ -133,6 +138,7 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
     if time.counted:
         words += ["--start", format_timestamp(time.start_us).replace(" ", "T") + ("" if time.parts else "Z")]
     words += ["--timezone", time.zone]
+
     if plan.device_index is not None:
         words += ["--device-column", header[plan.device_index]]
     if plan.name_index is not None:
@@ -141,6 +147,7 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
         words += ["--value-column", header[plan.columns[0].index]]
     else:
         words += [part for name in options.columns for part in ("--columns", name)]
+
     detected = [mark for column in plan.columns for mark in column.missing.split()]
     given = {mark.rpartition("=")[2] for mark in options.missing}
     for mark in dict.fromkeys([*options.missing, *(mark for mark in detected if mark not in given)]):
@@ -148,6 +155,7 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
     if options.total_row:
         words += ["--total-row", options.total_row]
     words += [part for check in options.accept for part in ("--accept", check)]
+
     decimal_separators = {column.decimal for column in plan.columns if not column.texts}
     if table.format == "csv":
         words += ["--delimiter", {"\t": "tab"}.get(table.delimiter, table.delimiter), "--encoding", table.encoding]

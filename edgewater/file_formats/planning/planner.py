@@ -113,6 +113,8 @@ def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: 
         table = detect_day_columns(table, options, notes)
     if {"_measurement", "_field"} <= set(table.header) and not options.name_column:
         notes.append(_INFLUX_NOTE)
+
+    # The times are scanned with a provisional plan while profiling. If that plan holds, it saves a pass.
     early_scan = _EarlyTimestampScan(options, default_zone, numbers_only)
     profile = profile_file(path, table, early_scan.add)
     if not numbers_only:
@@ -120,15 +122,18 @@ def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: 
     profile.table = _without_footer(profile, notes)
     if not profile.rows:
         raise StopError(f"{path} has no rows below its header")
+
     plan = assume_zone(assign_column_roles(profile, options, notes, numbers_only=numbers_only), default_zone)
     stats = early_scan.span if early_scan.span is not None and early_scan.span.applies_to(plan) else None
     plan, sample = _add_time_range(path, plan, stats)
     if numbers_only:
         return plan
+
     now_us = SystemClock().time_us()
     try:
         return check_plan(Evidence(path, plan, profile, options, sample, now_us))
     except TotalRowError as total:
+        # The total counted as a row so far, so the time range and the checks are repeated without it.
         table = msgspec.structs.replace(plan.table, total_line=total.line)
         plan, sample = _add_time_range(path, msgspec.structs.replace(plan, table=table))
         return check_plan(Evidence(path, plan, profile, options, sample, now_us))

@@ -98,10 +98,13 @@ def _detect_text_table(path: Path, content: FileType, encoding: str, options: Fi
         lines = list(map(strip_byte_order_marks, _read_first_lines(text, skipped)))
     filled = [line.lstrip("\ufeff \t") for line in lines if line.strip("\ufeff \t\r\n")]
     start = next((line for line in filled if not line.startswith(("#", "//"))), "")
+
     if (export := detect_text_export(path, content, encoding, lines, options)) is not None:
         return export
     if _JSON_START.match(start) and not header:
         return TableFormat(format="json", packed=content.packed, member=content.member, encoding=encoding)
+
+    # These formats could pass for a table with some delimiter, so they are refused before one is tried.
     if is_line_protocol_file(path, options):
         raise StopError(f"{path} is InfluxDB's line protocol, not a table; only `edgewater import` reads that")
     if start.lower().startswith(("<!doctype html", "<html", "<table")):
@@ -110,12 +113,14 @@ def _detect_text_table(path: Path, content: FileType, encoding: str, options: Fi
         raise StopError(f"{path} is in the meter data format {start[4:9]}; convert it to a table with a header first")
     if start.startswith("<?xml"):
         raise StopError(f"{path} is XML, which cannot be imported; export it as CSV, .xlsx or JSON")
+
     delimiter = {"tab": "\t", "\\t": "\t"}.get(options.delimiter, options.delimiter)
     detected = detect_dialect(lines, delimiter, header)
     if detected is None:
         place = f"from line {skipped + 1} on" if skipped else f"in its first {count_of(len(lines), 'line')}"
         advice = "; if it begins later, give its --header-line" if len(lines) >= HEAD_ROWS and not header else ""
         raise StopError(f"{path} has no table of values {place}; it begins with {quote_value(start[:80])}{advice}")
+
     dialect, layout = detected
     table = _table_from_layout(layout, skipped, "csv", content, dialect.delimiter)
     return msgspec.structs.replace(
@@ -181,6 +186,7 @@ def _choose_sheet(path: Path, options: FileOptions, notes: list[str]) -> TableFo
     sheets = excel_sheets(path)
     if options.sheet and options.sheet not in sheets:
         raise StopError(f"{path} has no sheet {quote_value(options.sheet)}; it has: {', '.join(sheets)}")
+
     skipped, header = _header_position(options)
     layouts: dict[str, TableLayout] = {}
     for name, rows in sheets.items():
@@ -190,6 +196,7 @@ def _choose_sheet(path: Path, options: FileOptions, notes: list[str]) -> TableFo
                 layouts[name] = layout
     if not layouts:
         raise StopError(f"{path} has no sheet with a table of values")
+
     names = [name for name, layout in layouts.items() if layout.has_times] or list(layouts)
     if len(names) > 1:
         answers = [

@@ -44,9 +44,11 @@ def find_table_spans(rows: Iterable[_NumberedRow]) -> Iterator[TableSpan]:
     between: deque[_NumberedRow] = deque(maxlen=_HEADER_LINES_MAX)
     for line, row in rows:
         time = row[span.time_column] if span is not None and span.time_column < len(row) else None
+        # Most rows continue the table with a time of a known shape, and skip the costly classification.
         if between or time is None or cell_shape(time) not in time_shapes:
             if not count_filled(row) or is_comment(row):
                 continue
+
             next_span = _start_span(between, row)
             if next_span is not None and (span is None or _is_another_table(span, next_span, between)):
                 if span is not None:
@@ -58,9 +60,11 @@ def find_table_spans(rows: Iterable[_NumberedRow]) -> Iterator[TableSpan]:
                 continue
             between.clear()
             time_shapes.add(cell_shape(row[span.time_column]))
+
         assert span is not None, "only a table has shapes of times"
         span.last_line = line
         span.rows += 1
+
     if span is not None:
         yield span
 

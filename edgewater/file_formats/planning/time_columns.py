@@ -27,7 +27,7 @@ from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns
 from .compact_times import find_compact_pairs, is_named_as_date, is_named_as_time, name_lone_date, short_date_orders
 from .date_order import detect_date_order
 from .day_intervals import NO_INTERVAL, detect_day_interval
-from .numeric_timestamps import NumericTimeDetector
+from .numeric_timestamps import NumericTimeDetector, TimeScale
 from .time_parts import TimePartFinder
 
 __all__ = ["plan_timestamps"]
@@ -67,29 +67,28 @@ class _TimeColumnFinder:
         columns = [self._columns.all[index] for index in indexes]
         if len(columns) == 1 and columns[0].is_kind("clock"):
             return self._plan_without_dates(columns[0])
+
         parts = self._parts.name_parts(columns) if len(columns) > 1 else name_lone_date(self._columns, columns[0])
         is_coded = {"year", "year_month", "short_date"} & {*parts}
         interval = NO_INTERVAL if is_coded else detect_day_interval(self._columns, columns)
         parts = () if interval.us else parts
         if interval.column is not None and len(columns) == 1:
             columns.append(interval.column)
-        unit = ""
-        start_us = 0
-        counted = False
+
+        scale = TimeScale()
         chosen_by_user = bool(self._options.time and columns[0].numbers and not columns[0].has_times)
         if len(columns) == 1 and not parts and (columns[0].is_numeric or chosen_by_user):
-            unit, start_us, counted = self._numbers.detect_unit(columns[0])
-        order = ""
-        if not unit:
-            order = detect_date_order(self._columns, columns, interval, parts)
+            scale = self._numbers.detect_unit(columns[0])
+        order = "" if scale.unit else detect_date_order(self._columns, columns, interval, parts)
+
         return TimePlan(
             indexes=tuple(column.index for column in columns),
             parts=parts,
             order=order,
-            unit=unit,
-            start_us=start_us,
-            counted=counted,
-            zone=self._detect_zone(columns[:1] if interval.us else columns, unit),
+            unit=scale.unit,
+            start_us=scale.start_us,
+            counted=scale.counted,
+            zone=self._detect_zone(columns[:1] if interval.us else columns, scale.unit),
             interval_us=interval.us,
             first_interval=interval.first,
         )
@@ -113,6 +112,7 @@ class _TimeColumnFinder:
     def _time_indexes(self) -> tuple[int, ...]:
         if self._options.time:
             return tuple(self._columns.index(name, "time") for name in self._options.time)
+
         timestamps = [
             column
             for column in self._columns.all
@@ -128,14 +128,17 @@ class _TimeColumnFinder:
             return (timestamps[0].index,)
         if timestamps:
             raise self._column_ambiguity([(column,) for column in timestamps])
+
+        # No column has a whole timestamp, so it must be put together from a date and a time of day.
         clocks = [column for column in self._columns.all if column.is_kind("clock")]
         days = [column for column in self._columns.all if column.is_kind("day") or self._numbers.is_compact_day(column)]
         date = self._parts.find_date()
         has_epoch = any(self._numbers.is_epoch(column, named=False) for column in self._columns.all if date)
         if len(date) == 3 or (date and not days and not has_epoch):
-            is_month = self._parts.name_parts(date) == ("year", "month")
-            hours = [] if is_month else self._parts.find_clock(date)
-            return self._choose([date], [] if is_month else hours or self._parts.own_clocks(date, clocks))
+            if self._parts.name_parts(date) == ("year", "month"):
+                return self._choose([date], [])
+            return self._choose([date], self._parts.find_clock(date) or self._parts.own_clocks(date, clocks))
+
         if days and not clocks:
             self._ask_about_compact_clocks(days)
             # A time of day such as 10.10.10 also looks like a date.
@@ -144,6 +147,7 @@ class _TimeColumnFinder:
             clocks = clocks or [column for column in self._columns.all if self._numbers.is_hour(column)]
         if days:
             return self._choose([[day] for day in days], clocks)
+
         periods = [column for column in self._columns.all if column.is_kind("period") or self._numbers.is_year(column)]
         if len(periods) == 1:
             return (periods[0].index,)
@@ -178,17 +182,21 @@ class _TimeColumnFinder:
         pairs = [] if self._options.start or self._options.time_unit else find_compact_pairs(self._columns, short)
         if len(pairs) == 1 and all(map(is_named_as_time, pairs[0])):
             return tuple(column.index for column in pairs[0])
+
         likely = [column for column in numbers if self._numbers.is_epoch(column, named=False)]
         if len(likely) == 1:
             return (likely[0].index,)
         if likely:
             raise self._column_ambiguity([(column,) for column in likely])
+
         if date := self._parts.guess_date():
             raise self._column_ambiguity([date[:size] for size in range(len(date), 2, -1)])
         if pairs:
             raise self._column_ambiguity([*pairs, *([clock] for clock in clocks)])
         if not (clocks or self._options.start or self._options.time_unit):
             self._refuse_unknown_spelling()
+
+        # The values alone settle nothing, so the names decide, the clearest first.
         named = [column for column in numbers if is_time_name(column.name)] or [
             column for column in numbers if re.search(r"elapsed|second|sekund|^t$|^s$", column.name, re.IGNORECASE)
         ]
@@ -198,10 +206,12 @@ class _TimeColumnFinder:
         named = named or [column for column in numbers if is_named_as_time(column) and is_named_as_date(column)]
         if named:
             return (named[0].index,)
+
         if len(clocks) > 1:
             raise self._column_ambiguity([(column,) for column in clocks])
         if clocks:
             return (clocks[0].index,)
+
         names = ", ".join(map(quote_value, self._columns.names[:20]))
         more = f" and {len(self._columns.names) - 20} more" if len(self._columns.names) > 20 else ""
         advice = "" if self._options.header_line else ", or the line of the names with --header-line"
@@ -251,7 +261,7 @@ class _TimeColumnFinder:
             return False
         timestamps = []
         for column in (first, other):
-            unit, start_us, _ = self._numbers.detect_unit(column) if column.is_numeric else ("", 0, False)
+            unit, start_us, _ = self._numbers.detect_unit(column) if column.is_numeric else TimeScale()
             order = (self._survey.dates[column.index].orders or [""])[0] if column.index in self._survey.dates else ""
             plan = TimePlan(indexes=(column.index,), unit=unit, start_us=start_us, order=order)
             timestamps.append(TimestampParser(plan).parse([head[column.index]]))
@@ -266,15 +276,17 @@ class _TimeColumnFinder:
         if self._options.timezone:
             parse_timezone(self._options.timezone)
             return self._options.timezone
+
         for column in columns:
             match = _ZONE_IN_NAME.search(column.name)
             if match is not None:
                 if any(map(_has_offset, column.examples)) and _ZONE_MODIFIER.search(_text_after(match)):
                     continue  # The cells settle what the name leaves open.
                 return self._zone_from_name(match)
+
         naive = [cell for column in columns for cell in column.examples if not _has_offset(cell)]
-        for name in sorted(set(map(unresolved_zone, naive)) - {""}):
-            raise self._zone_ambiguity(name)
+        if unresolved := set(map(unresolved_zone, naive)) - {""}:
+            raise self._zone_ambiguity(min(unresolved))
         if not any(_has_offset(cell) for column in columns for cell in column.examples):
             self._columns.notes.append(f"the file's times have no zone: {describe_assumed_zone('UTC')}")
         elif cell := next((cell for cell in naive if classify_time(cell).what == "moment"), ""):
@@ -291,6 +303,7 @@ class _TimeColumnFinder:
             zone = _format_offset(parse_utc_offset((match[1] or "+0").replace(" ", "")))
         except ValueError:
             zone = ""
+
         minutes = _MINUTES.search(name)
         zones = [_format_offset(int(minutes[1]) * 60_000_000)] if minutes and abs(int(minutes[1])) <= 14 * 60 else []
         if self._guesses_zone and zones:
@@ -301,6 +314,7 @@ class _TimeColumnFinder:
                     f"column {quote_value(name)} is taken to be in {zone}; --timezone changes that"
                 )
             return zone
+
         answers = [
             Answer(option=f"--timezone{'=' if zone[0] == '-' else ' '}{zone}", field="timezone", value=zone, meaning="")
             for zone in dict.fromkeys([*zones, "UTC"])

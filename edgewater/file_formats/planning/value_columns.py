@@ -99,6 +99,7 @@ class ValueColumnPlanner:
                 raise StopError(
                     f"--columns: {quote_value(column.name)} has no number, but {quote_value(column.examples[0])}"
                 )
+
         header = self._survey.table.header
         numeric = requested or [
             column
@@ -141,14 +142,18 @@ class ValueColumnPlanner:
         columns = [clean_column(column, words[column.index], ()) for column in columns]
         affixes = {column.index: () if self._numbers_only else detect_affixes(column) for column in columns}
         columns = [clean_column(column, (), affixes[column.index]) for column in columns]
+
         marks = {
             column.index: analyze_separators(shape.strip() for shape in column.survey.shapes) for column in columns
         }
         # In long format, lists among numbers belong to some of the readings only.
         lists = {column.index: find_list(column, mixed=not is_long) for column in columns if not self._numbers_only}
-        proven = Counter(
-            mark for at, own in marks.items() if len(own.proven) == 1 and not lists.get(at) for mark in own.proven
-        )
+        proven: Counter[str] = Counter()
+        for index, separators in marks.items():
+            # The commas of a list say nothing about the file's decimal separator.
+            if len(separators.proven) == 1 and not lists.get(index):
+                proven.update(separators.proven)
+
         plans = []
         for column in columns:
             if example := lists.get(column.index):
@@ -160,6 +165,7 @@ class ValueColumnPlanner:
                     ColumnPlan(name=column.name, index=column.index, missing_words=words[column.index], texts=True)
                 )
                 continue
+
             decimal = self._detect_decimal_separator(column, marks[column.index], proven)
             plan = self._plan_column(column, marks[column.index], decimal, is_long=is_long)
             if words[column.index] or affixes[column.index]:
@@ -170,6 +176,7 @@ class ValueColumnPlanner:
                 self._notes.append(f"column {quote_value(column.name)}: {' and '.join(plan.affixes)} taken as its unit")
                 plan = msgspec.structs.replace(plan, unit=plan.unit or "".join(plan.affixes))
             plans.append(plan)
+
         self._note_missing_marks(plans)
         return tuple(plans)
 
@@ -208,6 +215,7 @@ class ValueColumnPlanner:
             if shape.strip().lower() not in MISSING_MARKERS | BOOLEAN_WORDS | {""}
             and not is_number(split_unit(shape.strip())[0])
         )
+
         units = marks.units - {""}
         line_units = self._survey.table.units
         unit = next(iter(units)) if len(units) == 1 else ""
@@ -218,17 +226,20 @@ class ValueColumnPlanner:
             mixed = ", ".join(sorted(units))
             handling = f"all are given in {unit}" if factors else "its cells are kept as texts"
             self._notes.append(f"column {quote_value(column.name)} has {mixed}: {handling}")
-        unit = (
-            unit or (line_units[column.index] if column.index < len(line_units) else "") or _unit_from_name(column.name)
-        )
+        if not unit and column.index < len(line_units):
+            unit = line_units[column.index]
+        unit = unit or _unit_from_name(column.name)
+
         plain = decimal == "." and all(
             re.fullmatch(r"-?9{1,15}(\.9{1,17})?|", shape) and not (AMBIGUOUS_NUMBER.fullmatch(shape) and "," in shape)
             for shape in profile.shapes
         )
+
         missing = self._detect_missing_markers(column)
         is_mostly_words = words + profile.other_cells > 0.5 * column.filled and not (is_long and column.numbers)
         texts = (is_mostly_words and not self._numbers_only) or _has_hex_identifiers(column)
         has_states = (is_mostly_words or (is_long and words > 0)) and not self._numbers_only
+
         return ColumnPlan(
             name=column.name,
             index=column.index,
@@ -266,6 +277,7 @@ class ValueColumnPlanner:
             is_own = not any(mark in self._options.missing for mark in given) and not profile.large_negative
             given = [mark.replace(",", ".") for mark in given if mark != "none"]
             return " ".join(dict.fromkeys([*given, *(marks if is_own else [])]))
+
         if not marks:
             return ""
         if profile.large_negative:
@@ -290,18 +302,23 @@ class ValueColumnPlanner:
             return self._options.decimal if self._is_csv or self._options.decimal == "." else ""
         if not self._is_csv:
             return self._decimal_in_typed_format(column, marks)
+
         if len(marks.proven) == 1:
             return next(iter(marks.proven))
         if not marks.proven and not marks.open:
             return "."
         if marks.proven and not marks.open:
             return ""
+
+        # Cells such as 1,234 fit both meanings of the separator, so indirect evidence decides.
         if len(marks.open) == 1 and not marks.proven:
             mark = next(iter(marks.open))
             other = "," if mark == "." else "."
             if column.survey.leading_zero or marks.large:
+                # Thousands are not written as 0,123, nor grouped in only some of the large numbers.
                 return mark
             if marks.bare and column.survey.trailing_zero:
+                # A program that writes 12 without decimals would not write 1,230 for 1.23.
                 return other
             if marks.bare and (steps := _separator_by_continuity(self._columns.cells(column), mark)):
                 return steps

@@ -40,6 +40,7 @@ def split_with_arrow(
     pa = _import_arrow()
     if pa is None or text.startswith("\ufeff"):  # pyarrow would drop it.
         return None
+
     names = [str(index) for index in range(width)]
     try:
         data = text.encode()
@@ -53,11 +54,13 @@ def split_with_arrow(
         return None
     if table.num_rows != lines:  # A line is empty.
         return None
+
     columns = [column.chunk(0) for column in table.combine_chunks().columns]
     pc = pa.compute
     limit = csv.field_size_limit()
     if any(cells.buffers()[2].size > limit and pc.max(pc.binary_length(cells)).as_py() > limit for cells in columns):
         return None  # The csv module rejects cells of that size.
+
     if quote in text:
         columns = [_strip_quotes(column, quote) for column in columns]
     return None if any(column is None for column in columns) else [ArrowCells(column) for column in columns]

@@ -136,6 +136,7 @@ def _normalize_rows(chunk: Chunk, table: TableFormat, bad: list[RejectedRow]) ->
     """
     width = len(table.header)
     expected_cells = 2 * width - 1 if table.pairs else width
+
     rows = []
     lines = []
     for row, line in zip(chunk.rows, chunk.lines, strict=True):
@@ -156,7 +157,9 @@ def _normalize_rows(chunk: Chunk, table: TableFormat, bad: list[RejectedRow]) ->
                 continue
         elif table.comments and is_comment(row):
             continue
+
         if table.pairs:
+            # An unquoted decimal comma has split each value into two cells.
             row = [row[0], *(f"{whole},{part}" for whole, part in zip(row[1::2], row[2::2], strict=True))]  # noqa: PLW2901
         rows.append(row)
         lines.append(line)
@@ -192,6 +195,7 @@ def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: 
     seen_names = set(names)
     row = 0
     content = FileType("text", table.packed, table.member, table.extent)
+
     for values, last_line, is_only in json_chunks(path, content, table.encoding, size):
         records: list[dict[str, str]] = []
         lines: list[int] = []
@@ -201,6 +205,7 @@ def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: 
             row += len(rows) or 1
             if row <= after:
                 continue
+
             if not rows:
                 bad.append(RejectedRow(line, str(value).rstrip("\r\n"), "it is not a JSON object"))
             for record in rows:
@@ -216,6 +221,7 @@ def _json_blocks(path: Path, table: TableFormat, after: int, size: int, header: 
                     seen_names.update(new)
                     if len(header) > KEYS_MAX:
                         raise StopError(f"{path} has more than {KEYS_MAX} fields; is it a table?")
+
         if records or bad:
             columns: list[Sequence[str]] = [[record.get(name, "") for record in records] for name in names]
             yield Block(columns, lines, bad, row, last_line)

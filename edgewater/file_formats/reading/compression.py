@@ -71,12 +71,15 @@ def detect_file_type(path: Path) -> FileType:
         raise StopError(f"file {path} cannot be read: {error}") from None
     if not start:
         raise StopError(f"file {path} is empty; there is nothing to read")
+
     if start.startswith(b"PAR1"):
         return FileType("parquet")
+    # This is the container of the old .xls format. An .xlsx file is a ZIP archive.
     if start.startswith(b"\xd0\xcf\x11\xe0"):
         return FileType("excel")
     if start.startswith(b"PK\x03\x04"):
         return _detect_zip_type(path)
+
     packed = next((name for magic, name in _COMPRESSION_BY_MAGIC.items() if start.startswith(magic)), "")
     _reject_unsupported(path, start)
     if packed:

@@ -88,16 +88,20 @@ def _read_line_groups(text: TextIO) -> Iterator[str]:
                 continue
             chunk = chunk[end.end() :]
             dropping = False
+
         data = rest + chunk
+        # A CR at the very end may be the first half of a CR LF, so it waits for the next chunk.
         cut = data.rfind("\n") + 1 or data.rfind("\r", 0, -1) + 1
         if not cut and len(data) > LINE_CHARACTERS_MAX:
             yield data[:LINE_CHARACTERS_MAX] + "\n"
             rest = ""
             dropping = True
             continue
+
         rest = data[cut:]
         if cut:
             yield strip_byte_order_marks(data[:cut])
+
     if rest:
         yield strip_byte_order_marks(rest)
 
@@ -159,6 +163,7 @@ def _leading_clean_chunks(
         text += group
         if "\r" in group and group.count("\r") != group.count("\r\n"):
             break  # Only lines that end with LF are counted here.
+
         count += group.count("\n")
         start = 0
         while count >= size:
@@ -168,10 +173,11 @@ def _leading_clean_chunks(
             columns = split_with_arrow(part, size, *layout, number) or columns_of([*_split_lines(part)], *layout)
             if columns is None:
                 return text[start:], number
+
             yield Chunk([], range(number, number + size), [], number + size, columns)
             start = end
-            count = count - size
-            number = number + size
+            count -= size
+            number += size
         text = text[start:]
     return text, number
 
@@ -270,8 +276,10 @@ def _parse_irregular_chunk(lines: list[str], dialect: Dialect, number: int, *, a
                 starts.append(number + begin)
                 begin = end
         except csv.Error as error:
+            # The csv module has one type of error, so only its text tells that a quoted cell is still open.
             if "unexpected end of data" in str(error) and not at_end and len(lines) - begin < RECORD_LINES_MAX:
                 return Chunk(rows, starts, bad, number + begin), lines[begin:]
+
             line = lines[begin]
             if line.count(dialect.quote) % 2 or len(line) > limits.MIB // 8:
                 bad.append((number + begin, line, f"not CSV: {error}"))

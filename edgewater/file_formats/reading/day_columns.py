@@ -37,14 +37,17 @@ def detect_day_columns(table: TableFormat, options: FileOptions, notes: list[str
         name, labels = _calendar_labels(header)
     if not labels or table.pairs or table.export or table.format not in {"csv", "excel"}:
         return table
+
     others = [index for index in range(len(header)) if index not in labels]
     kept = [index for index in others if not _SUMMARY_NAME.search(header[index])]
     if name in {"month", "day"}:
         kept = [index for index in kept if index < min(labels)]  # Seasons and annual means follow the months.
+
     first, *_, last = (header[index] for index in labels)
     notes.append(f"the columns {first} to {last} give the {name} of each cell, and their readings are named 'value'")
     if summaries := [header[index] for index in others if index not in kept and header[index].strip()]:
         notes.append(f"left out as summaries of each line: {', '.join(summaries)}")
+
     columns = DayColumns(header=header, times=tuple(labels.items()), kept=tuple(kept))
     names = (name, "value", *(header[index] for index in kept))
     return msgspec.structs.replace(table, header=names, units=(), day_columns=columns)

@@ -54,6 +54,7 @@ def detect_encoding(path: Path, content: FileType, requested: str) -> tuple[str,
                 f"there is no encoding {quote_value(requested)}; write it as utf-8, cp1252 or utf-16"
             ) from None
         return requested, None
+
     valid = invalid = 0
     words: dict[bytes, None] = {}
     with open_decompressed(path, content) as file, report_damage(path):
@@ -63,6 +64,8 @@ def detect_encoding(path: Path, content: FileType, requested: str) -> tuple[str,
                 return name, None
         if utf16 := _detect_utf16(chunk):
             return utf16, None
+
+        # The whole file is read, because its first character outside ASCII may be on the last line.
         rest = b""
         while chunk:
             if not chunk.isascii() or rest:
@@ -75,6 +78,7 @@ def detect_encoding(path: Path, content: FileType, requested: str) -> tuple[str,
             chunk = file.read(_CHUNK_BYTES)
         good, bad = _count_utf8(rest, words)
     valid, invalid = valid + good, invalid + bad
+
     # Tolerate a few damaged lines in a UTF-8 file.
     if not invalid or valid > 4 * invalid:
         return "utf-8", None
@@ -111,18 +115,17 @@ def _choose_code_page(words: list[bytes]) -> tuple[str, EncodingCandidates | Non
     decodings = rank_decodings(words)
     if not decodings:
         return "cp1252", None
+
     best = decodings[0]
-    runners_up = [(decoding.strangeness - best.strangeness, decoding) for decoding in decodings[1:]]
     margin = _AMBIGUITY_MARGINS.get(best.page, _DEFAULT_AMBIGUITY_MARGIN)
-    if not runners_up or runners_up[0][0] > margin + _NOTE_MARGIN:
+    runners_up = [other for other in decodings[1:] if other.strangeness - best.strangeness <= margin + _NOTE_MARGIN]
+    if not runners_up:
         return best.page, None
-    candidates = [best, *(decoding for distance, decoding in runners_up if distance <= margin + _NOTE_MARGIN)][
-        :_ANSWERS_MAX
-    ]
-    return best.page, EncodingCandidates(
-        {decoding.page: _first_differing_word(decoding.text, best.text) for decoding in candidates},
-        runners_up[0][0] <= margin,
-    )
+
+    candidates = [best, *runners_up][:_ANSWERS_MAX]
+    examples = {decoding.page: _first_differing_word(decoding.text, best.text) for decoding in candidates}
+    is_ambiguous = runners_up[0].strangeness - best.strangeness <= margin
+    return best.page, EncodingCandidates(examples, is_ambiguous)
 
 
 def _first_differing_word(text: str, other: str) -> str:

@@ -44,10 +44,12 @@ def json_chunks(path: Path, content: FileType, encoding: str, size: int = CHUNK_
                 value = parsed
                 count += 1
                 if isinstance(value, list):
+                    # A list of words before the first row is the header of the lists that follow.
                     if not (names or values) and all(isinstance(cell, str) and cell[:1].isalpha() for cell in value):
                         names = value
                         continue
                     value = dict(zip(names, value, strict=True)) if len(names) == len(value) else value
+
                 # Keep the objects of one line in the same chunk, unless there are too many.
                 if len(values) >= size and (line > values[-1][0] or len(values) >= 4 * CHUNK_ROWS):
                     yield JsonChunk(values, line - 1)
@@ -55,11 +57,14 @@ def json_chunks(path: Path, content: FileType, encoding: str, size: int = CHUNK_
                 values.append((line, value))
         except DAMAGED_FILE_ERRORS as error:
             raise StopError(f"file {path} is damaged: {error}; get a new copy") from None
+
     if values:
-        last = values[-1][1]
+        _, last = values[-1]
         if count == 1 and isinstance(last, str):
             raise StopError(f"{path} {_explain_error(last)}")
-        yield JsonChunk(values, line + (last.count("\n", 0, -1) if isinstance(last, str) else 0), count == 1)
+        if isinstance(last, str):
+            line += last.count("\n", 0, -1)
+        yield JsonChunk(values, line, count == 1)
 
 
 def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
@@ -68,6 +73,7 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
     offset = _BETWEEN.match(data).end()  # type: ignore[union-attr]  # it matches the empty text
     in_array = data[offset : offset + 1] == "["
     offset += in_array
+
     at_eof = is_closed = False
     line = 1
     lines_counted_to = 0
@@ -81,6 +87,7 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
             offset = offset + 1
             is_closed = not is_closed
             continue
+
         if offset >= len(data):
             if at_eof:
                 return
@@ -89,6 +96,7 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
             lines_counted_to = 0
             at_eof = not data
             continue
+
         try:
             value, end = decode(data, offset)
         except (json.JSONDecodeError, RecursionError) as error:
@@ -97,36 +105,27 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
                     f"{path} has a JSON value of more than {JSON_VALUE_MAX // limits.MIB} MiB, the limit for one "
                     "value. Write each record on a line of its own, as with jq -c '.data[]'; such a file has no limit"
                 ) from None
+
             # The value may continue in the unread part of the file. In JSON lines, a broken value ends with its line.
             end_of_line = data.find("\n", offset)
-            if (
-                (in_array or end_of_line < 0 or data[offset] != "{")
-                and not at_eof
-                and len(data) - offset < JSON_VALUE_MAX
-            ):
+            can_read_more = not at_eof and len(data) - offset < JSON_VALUE_MAX
+            is_object_line = not in_array and end_of_line >= 0 and data[offset] == "{"
+            if can_read_more and (not is_object_line or _continues_on_next_line(data, offset, end_of_line)):
+                # Doubling the text keeps the total cost of parsing a large value linear.
                 more = text.read(max(limits.MIB, len(data) - offset))
                 data = data[offset:] + more
                 offset = 0
                 lines_counted_to = 0
                 at_eof = not more
                 continue
-            if (
-                not in_array
-                and not at_eof
-                and _continues_on_next_line(data, offset, end_of_line)
-                and len(data) - offset < JSON_VALUE_MAX
-            ):
-                more = text.read(max(limits.MIB, len(data) - offset))
-                data = data[offset:] + more
-                offset = 0
-                lines_counted_to = 0
-                at_eof = not more
-                continue
+
             end = end_of_line + 1 if end_of_line >= 0 else len(data)
             yield line, data[offset:end]
             line += in_array
             offset = end
             continue
+
+        # A number at the end of the text may have more digits in the unread part.
         if end == len(data) and not at_eof and not isinstance(value, (dict, list)):
             more = text.read(limits.MIB)
             data = data[offset:] + more
@@ -134,6 +133,7 @@ def _json_values(text: TextIO, path: Path) -> Iterator[tuple[int, Any]]:
             lines_counted_to = 0
             at_eof = not more
             continue
+
         yield line, value
         line += in_array
         offset = end

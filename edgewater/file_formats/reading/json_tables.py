@@ -52,12 +52,14 @@ def extract_json_rows(value: Any, *, is_only: bool = False) -> list[Record]:
         return []
     if not any(map(_is_container, value.values())) and not _is_time("", next(iter(value), None)):
         return [value]
+
     tables = list(_find_tables(value, (), is_only=is_only))
     if not tables:
         return [value]
     main = max(tables, key=lambda table: (bool(table.time), len(table.rows)))
     if _time_field(value) and _is_part_of_record(main, value, is_only=is_only):
         return [value]
+
     tables = [table for table in tables if table.time == main.time] if main.time else [main]
     # The fields around one of several tables do not apply to the others.
     shared = _shared_path(tables)

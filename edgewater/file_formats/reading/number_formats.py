@@ -189,12 +189,14 @@ def analyze_separators(shapes: Iterable[str]) -> SeparatorEvidence:
         if not is_number(shape):
             continue
         evidence.units.add(unit)
+
         digits = shape.lstrip("+-")
         undecided = AMBIGUOUS_NUMBER.fullmatch(shape)
         if undecided is not None:
             evidence.open.add(undecided[1])
         elif "." in digits and "," in digits:
             evidence.proven.add("." if digits.rfind(".") > digits.rfind(",") else ",")
+        # Only a thousands separator can occur twice, so the other sign is the decimal separator.
         elif digits.count(".") > 1:
             evidence.proven.add(",")
         elif digits.count(",") > 1:

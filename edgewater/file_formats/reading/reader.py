@@ -77,23 +77,26 @@ def _parse_cell(cell: str, column: ColumnPlan) -> ReadingValue:
     """Convert a cell to a reading. Raise RejectError if that is not possible."""
     if column.exact and column.texts:
         return ReadingValue(None, check_text(cell)) if cell else NO_READING
+
     text = cell.strip()
     if _is_missing(text, column):
         return NO_READING
     if column.texts:
         return to_reading_value(text)
+
     text = normalize_sign(strip_affixes(text, column.affixes))
     number, unit = split_unit(cell_shape(text))
     if not is_number(number):
         # This covers cells such as 1e300 or inf in a numeric column.
         return to_reading_value(text, numbers_in_text=True)
+
     plain = normalize_number(text[: len(number)], column.decimal)
     if column.missing and float(plain) in _parse_missing_markers(column.missing):
         return NO_READING
     if column.factors and unit:
-        return (
-            to_reading_value(float(plain) * column.factors[unit]) if unit in column.factors else to_reading_value(text)
-        )
+        if unit not in column.factors:
+            return to_reading_value(text)
+        return to_reading_value(float(plain) * column.factors[unit])
     return to_reading_value(plain, numbers_in_text=True)
 
 

@@ -148,6 +148,7 @@ class TimestampParser:
     def __init__(self, plan: TimePlan, states: dict[str, _DstState] | None = None) -> None:
         self._plan = plan
         self._zone = parse_timezone(plan.zone)
+
         self._days = _ParseCache(lambda text: parse_date_us(text, plan.order))
         # A time is "aware" if its text has a UTC offset, and "naive" if it is in the plan's zone.
         self._naive_clocks = {iso: _ParseCache(functools.partial(_parse_naive_time, iso=iso)) for iso in (False, True)}
@@ -158,11 +159,13 @@ class TimestampParser:
             for separator in ("T", " ")
         }
         self._seconds = {aware: _ParseCache(functools.partial(_parse_seconds, aware=aware)) for aware in (False, True)}
+
         self._offsets_by_day: dict[int, int] = {}
         self._dst_days: set[int] = set()
         """The days seen so far on which the offset changes. They are not in `_offsets_by_day`."""
         self._offsets_by_minute: dict[int, tuple[int, int]] = {}
         self._has_fixed_offset = self._zone.utcoffset(None) is not None
+
         self.states = dict(states or {})
         self.gap_us = -1
         """How far the timestamps reach into an hour that daylight saving time skipped, or -1 if none does."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
+from typing import NamedTuple
 
 from edgewater.errors import quote_value
 from edgewater.file_formats.plan import ColumnPlan
@@ -46,6 +47,7 @@ def check_missing_words(evidence: Evidence) -> None:
     """Report the cells such as NaN that give no reading, and the columns that have only marks for missing values."""
     plans = {plan.index: plan for plan in evidence.plan.columns}
     roles = {*evidence.plan.time.indexes, *evidence.series_indexes}
+
     marks: Counter[str] = Counter()
     empty: list[ClassifiedColumn] = []
     for column in evidence.columns:
@@ -53,15 +55,18 @@ def check_missing_words(evidence: Evidence) -> None:
         survey = column.survey
         if column.index in roles or (plan is None and column.filled):
             continue
+
         own: Counter[str] = Counter()
         for shape, (cell, _) in survey.examples.items():
             is_state = plan is not None and cell.strip() in plan.state_words
             if cell.strip().lower() in MISSING_MARKERS and not is_state:
                 own[cell.strip()] += survey.shapes[shape]
         marks += own
+
         numeric_marks = sum(survey.nines[mark] for mark in plan.missing.split()) if plan else 0
         if (own or numeric_marks) and column.filled <= numeric_marks:
             empty.append(column)
+
     if marks:
         listed = ", ".join(f"{count:,} {quote_value(mark)}" for mark, count in marks.most_common(_MARKS_SHOWN))
         more = ", ..." * (len(marks) > _MARKS_SHOWN)
@@ -75,11 +80,12 @@ def check_thousands(evidence: Evidence) -> None:
     noted: list[tuple[ColumnPlan, str]] = []
     for plan in evidence.numeric_plans:
         sizes = [] if plan.plain else _number_sizes(plan, evidence.columns[plan.index])
-        grouped = [size for size in sizes if size[1] > 1]
+        grouped = [size for size in sizes if size.groups > 1]
         if not grouped:
             continue
+
         digits, groups, cell = max(grouped)
-        smaller = max((size for size, _, _ in sizes if size < digits), default=digits)
+        smaller = max((size.digits for size in sizes if size.digits < digits), default=digits)
         has_decimals = len(re.findall(r"\d+", cell)) > groups
         if not has_decimals and (groups > _GROUPS_MAX or (groups > 2 and digits - smaller >= _DIGITS_GAP)):
             subject = (
@@ -93,6 +99,7 @@ def check_thousands(evidence: Evidence) -> None:
                 answers.append(option_answer("columns", others, "leave out this column"))
             evidence.ask("extremes", subject, answers, "it is one number")
         noted.append((plan, cell))
+
     if noted:
         plan, cell = noted[0]
         evidence.notes.append(
@@ -101,15 +108,23 @@ def check_thousands(evidence: Evidence) -> None:
         )
 
 
-def _number_sizes(plan: ColumnPlan, column: ClassifiedColumn) -> list[tuple[int, int, str]]:
-    """Return the digits before the decimal separator, their groups and an example, for each shape of number."""
+class _NumberSize(NamedTuple):
+    """The length of a number before its decimal separator. The longest number sorts last."""
+
+    digits: int
+    groups: int
+    example: str
+
+
+def _number_sizes(plan: ColumnPlan, column: ClassifiedColumn) -> list[_NumberSize]:
+    """Return the size of each shape of number in the column."""
     sizes = []
     for cell in column.examples:
         shape = split_unit(cell_shape(strip_affixes(cell, plan.affixes)))[0]
         if is_number(shape) and cell not in plan.missing_words:
             decimal = plan.decimal or ("." if shape.rfind(".") > shape.rfind(",") else ",")
             whole = shape.partition(decimal)[0]
-            sizes.append((whole.count("9"), 1 + len(_GROUP.findall(whole)), cell))
+            sizes.append(_NumberSize(digits=whole.count("9"), groups=1 + len(_GROUP.findall(whole)), example=cell))
     return sizes
 
 
@@ -118,21 +133,28 @@ def check_dropped_signs(evidence: Evidence) -> None:
     for plan in evidence.numeric_plans:
         if plan.plain:
             continue
+
         cells = [cell for cell in evidence.columns[plan.index].examples if evidence.number(plan, cell)]
         parts = {cell: split_unit(cell_shape(strip_affixes(cell, plan.affixes))) for cell in cells}
         has_bare = any(not unit for _, unit in parts.values())
+        first_percentage = next((cell for cell, (_, unit) in parts.items() if unit == "%"), None)
         thousands = {".": ",", ",": r"\."}.get(plan.decimal)
+
         for cell, (shape, unit) in parts.items():
             finding = (
                 f"column {quote_value(plan.name)} has {quote_value(cell)}, which is read as "
                 f"{evidence.number(plan, cell) or 0:.15g}"
             )
+
             if _COORDINATE.search(name_words(plan.name)) and cell[-1] in "SW":
                 evidence.notes.append(f"{finding}, without a sign for south or west")
                 break
-            if unit == "%" and has_bare and cell == next(other for other in cells if parts[other][1] == "%"):
+            if has_bare and cell == first_percentage:
                 evidence.notes.append(f"{finding}, and numbers without %, which are read as they are")
-            if (unit == "K" and has_bare) or (thousands and re.search(f"{thousands}(?!999(?!9))9", shape)):
+
+            # A true thousands separator is followed by exactly three digits.
+            has_stray_separator = thousands and re.search(f"{thousands}(?!999(?!9))9", shape)
+            if (unit == "K" and has_bare) or has_stray_separator:
                 others = [other.name for other in evidence.plan.columns if other is not plan]
                 answers = [option_answer("columns", others, "leave out this column")] if others else []
                 advice = "if that is wrong, write all its numbers in the same plain way"

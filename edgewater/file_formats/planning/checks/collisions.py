@@ -72,19 +72,25 @@ def check_collisions(evidence: Evidence) -> None:
                 f"some rows are repeated, such as line {first.line} on line {second.line}: all are kept"
             )
         return
+
     share = sum(len(group) - 1 for group in groups) / len(evidence.rows)
-    finding = f"{count_of(len(groups[0]), 'row')} have the time {evidence.time_text(groups[0][0])}"
+    example_rows = groups[0]
+    finding = f"{count_of(len(example_rows), 'row')} have the time {evidence.time_text(example_rows[0])}"
     if _are_marked_copies(evidence, groups):
         evidence.notes.append(f"some rows repeat the measurements of another, and all are kept: {finding}")
         return
+
     is_burst = _are_bursts(evidence, groups)
     is_rare = share <= _RARE_SHARE or _are_in_repeated_hour(evidence, groups)
     is_minor = is_burst or is_rare
+
+    # A column that tells the rows apart either names a series or is a finer part of the time.
     separators = _rank_separators(evidence, groups, named_only=is_rare)
     labels = [column for column in separators if not _is_time_part(column)]
     if is_burst:
         labels = [column for column in labels if names_series(column) or _is_in_every_group(column, groups)]
     parts = [] if is_minor else [column for column in separators if _is_time_part(column)]
+
     otherwise = "keep all of them as values of the same reading"
     if parts and (not labels or separators[0] in parts):
         subject = f"{finding}, told apart by {quote_value(parts[0].name)}, which is not read as part of the time"
@@ -97,7 +103,7 @@ def check_collisions(evidence: Evidence) -> None:
     elif is_minor:
         evidence.notes.append(f"some rows share a time, and all are kept: {finding}")
     else:
-        lines = " and ".join(str(row.line) for row in groups[0][:2])
+        lines = " and ".join(str(row.line) for row in example_rows[:2])
         subject = f"{finding} (lines {lines}) with different values, and no column tells them apart"
         evidence.ask("same-time", subject, [], otherwise)
 

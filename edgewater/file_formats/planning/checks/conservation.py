@@ -35,9 +35,11 @@ def check_content_outside_rows(evidence: Evidence) -> None:
     if evidence.plan.table.format == "json":
         _check_json_leaves(evidence)
         return
+
     table = evidence.plan.table
     census = evidence.census
     rows = evidence.sample.count
+
     # A user who names the header's line skips what is above it, but nothing below it.
     unread_count = table.first_line - 1 - int(evidence.options.header_line or 0)
     unread = census.above[-unread_count:] if unread_count > 0 else []
@@ -48,14 +50,17 @@ def check_content_outside_rows(evidence: Evidence) -> None:
             f"have times and numbers too, such as {quote_value(data[0])}; save each table as a file of its own"
         )
         evidence.ask("left-out", subject, [], _REST)
+
     titles = len(census.above) - any(table.header) - any(table.units)
     if titles > 0:
         evidence.left_out.append(f"{count_of(titles, 'line')} above the table, from {quote_value(census.above[0])}")
+
     if census.comments:
         comments = f"{count_of(census.comments, 'line')} taken as comments, such as {quote_value(census.first_comment)}"
         if _is_large(census.comments, rows) and _looks_like_data(census.first_comment.lstrip("#/"), table.delimiter):
             evidence.ask("left-out", f"it has {comments}, which has a time and numbers", [], _REST)
         evidence.left_out.append(comments)
+
     if table.format == "csv":
         _check_digits(evidence)
 
@@ -95,16 +100,20 @@ def _check_json_leaves(evidence: Evidence) -> None:
     numbers = lost.total() - lost["text"]
     names = {part for column in evidence.columns for part in cell_shape(column.name).split(".")}
     unused = [key for key, _ in leaves if key and not names.issuperset(key.split("."))]
+
+    # Subtract the leaves that became cells. What remains is in no row.
     for column in evidence.columns:
         lost["text"] -= column.survey.other_cells + 1  # The name may have been a leaf, too.
         # A field beside the list of rows is copied into each row. It must not make up for other leaves.
-        own = sum(count for (key, _), count in leaves.items() if key == cell_shape(column.name).rpartition(".")[2])
+        leaf_key = cell_shape(column.name).rpartition(".")[2]
+        own = sum(count for (key, _), count in leaves.items() if key == leaf_key)
         for shape, count in column.survey.shapes.items():
             if shape.strip():
                 lost[leaf_kind(shape)] -= min(count, own) if own and len(column.survey.distinct) == 1 else count
-    lost = +lost
+    lost = +lost  # This drops the counts of zero and below.
     if not lost:
         return
+
     examples = f", such as {', '.join(map(quote_value, list(dict.fromkeys(unused))[:4]))}" if unused else ""
     finding = f"{lost.total():,} of the file's {count_of(leaves.total(), 'value')} are in no row{examples}"
     lost_numbers = lost.total() - lost["text"]
@@ -120,6 +129,7 @@ def check_unreadable_rows(evidence: Evidence) -> None:
     plan = evidence.plan
     last_line = sample.last.line if sample.last else 0
     untimed = evidence.pad(sample.untimed)
+
     for row in untimed:
         if row.line < last_line and _is_other_header(evidence, row):
             subject = (
@@ -128,6 +138,7 @@ def check_unreadable_rows(evidence: Evidence) -> None:
             )
             evidence.ask("header", subject, [], "import its rows under the names of the first header")
             break
+
     findings = []
     if untimed:
         reason = TimestampParser(plan.time).explain_invalid([untimed[0].cells[index] for index in plan.time.indexes])
@@ -137,23 +148,27 @@ def check_unreadable_rows(evidence: Evidence) -> None:
     if sample.malformed:
         first = sample.malformed[0]
         findings.append(f"{count_of(sample.malformed_count, 'malformed line')} (line {first.row}: {first.reason})")
+
     nameless = 0
     if plan.device_index is not None:
         shapes = evidence.columns[plan.device_index].survey.shapes
-        nameless = sum(count for shape, count in shapes.items() if not shape.strip())
-        nameless -= evidence.profile.rows - sample.count  # Rows without a time are counted above.
-    if nameless > 0:
+        empty_cells = sum(count for shape, count in shapes.items() if not shape.strip())
+        already_counted = evidence.profile.rows - sample.count  # These are the rows without a time.
+        nameless = max(0, empty_cells - already_counted)
+    if nameless:
         findings.append(f"{count_of(nameless, 'row')} without a device")
+
     # A few lines that start with a word below the last row are a summary, not lost rows.
-    starts = [(row.line, evidence.time_text(row)) for row in untimed] + [
-        (bad.row, bad.text) for bad in sample.malformed
-    ]
+    starts = [(row.line, evidence.time_text(row)) for row in untimed]
+    starts += [(bad.row, bad.text) for bad in sample.malformed]
     summary = sum(line > last_line and not re.match(r"\W*\d|.*\d:\d\d", text) for line, text in starts)
-    lost = sample.untimed_count + sample.malformed_count + max(0, nameless) - (summary if summary <= 20 else 0)
-    if _is_large(lost, sample.count - max(0, nameless)):
-        subject = (
-            f"only {count_of(sample.count - max(0, nameless), 'row')} can be read; it has {' and '.join(findings)}"
-        )
+    lost = sample.untimed_count + sample.malformed_count + nameless
+    if summary <= 20:
+        lost -= summary
+
+    readable = sample.count - nameless
+    if _is_large(lost, readable):
+        subject = f"only {count_of(readable, 'row')} can be read; it has {' and '.join(findings)}"
         evidence.ask("left-out", subject, [], f"{_REST}, and send these to the dead letters")
     else:
         evidence.left_out += findings

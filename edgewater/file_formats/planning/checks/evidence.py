@@ -34,6 +34,7 @@ class Evidence:
         for name in options.accept:
             if name not in CHECK_NAMES:
                 raise SettingsError(f"--accept is {quote_value(name)}; use one of {', '.join(CHECK_NAMES)}")
+
         self.path = path
         self.plan = plan
         self.profile = profile
@@ -42,6 +43,7 @@ class Evidence:
         self.now_us = now_us
         self.notes: list[str] = []
         self.left_out: list[str] = []
+
         self.columns = FileColumns(profile, options, []).all
         self.time_columns = [self.columns[index] for index in plan.time.indexes]
         self.series_indexes = [*([] if plan.device_index is None else [plan.device_index]), *plan.name_indexes]
@@ -49,6 +51,7 @@ class Evidence:
         self.other_columns = [column for column in self.columns if column.index not in roles and column.filled]
         """The non-empty columns that are not the time, the device or the name, whether imported or not."""
         self.numeric_plans = [column for column in plan.columns if not column.texts]
+
         self.rows = self.pad(sample.rows())
         self.first_rows = self.pad(sample.first)
         self._cells = {column.index: CellCache(column) for column in plan.columns}

@@ -29,6 +29,7 @@ def check_header(evidence: Evidence) -> None:
     header = evidence.plan.header
     if plan.name_index is not None or evidence.options.columns:
         return
+
     unnamed = [column for column in plan.columns if not header[column.index]]
     named = [column.name for column in plan.columns if column not in unnamed]
     above = evidence.census.above
@@ -45,6 +46,7 @@ def check_header(evidence: Evidence) -> None:
         evidence.ask("header", subject, answers, f"import them as {quote_value(unnamed[0].name)}")
     elif unnamed:
         evidence.notes.append(f"values without a header are named after their position: {list_names(unnamed)}")
+
     names = [header[column.index].strip() for column in plan.columns if column not in unnamed]
     shown = quote_value(", ".join(header))
     time_name = header[plan.time.indexes[0]]
@@ -56,6 +58,7 @@ def check_header(evidence: Evidence) -> None:
         answers = [option_answer("header_line", ["0"], "the table has no header")]
         subject = f"the line taken as the header, {shown}, may be a note: {quote_value(odd)} is an unlikely name"
         evidence.ask("header", subject, answers, "these are the names")
+
     has_names_above = (
         len(above) > 1 and not any(plan.table.units) and len(re.findall(r"[^,;\t|]+", above[-2])) >= len(header)
     )
@@ -110,25 +113,26 @@ def check_times_as_names(evidence: Evidence) -> None:
     numbered: defaultdict[str, list[str]] = defaultdict(list)
     for column in columns:
         numbered[re.sub(r"\d+", "9", column.name)].append(column.name)
+
     periods = [names for shape, names in numbered.items() if "9" in shape and len(names) in _COUNTS_OF_PERIODS]
     periods += [names for names in numbered.values() if len(names) > 2 and classify_cell(names[0]) == "time"]
     if len(months := [column.name for column in columns if column.name[:3].lower() in _MONTHS]) >= 12:
         periods.append(months)
+
     # The export of a day that is not over has empty columns for its later hours.
     intervals = numbered_intervals(evidence.plan.header)
     if any(column.index in intervals for column in columns):
         periods.append([evidence.plan.header[index] for index in intervals])
-    if periods and are_at_midnight(evidence):
-        names = periods[0]
-        subject = (
-            f"the columns {quote_value(names[0])} to {quote_value(names[-1])} look like parts of each row's period; "
-            "if they are, save the file with a row for each, and its time and value in two columns"
-        )
-        answers = []
-        if count := len(intervals):
-            minutes = 60 // (count // 24)
-            subject = subject.partition(";")[0]
-            answers = [
-                option_answer("interval", [str(minutes)], f"{names[0]} begins at 00:00, each has {minutes} minutes")
-            ]
-        evidence.ask("header", subject, answers, "each of them is a reading of its own")
+    if not periods or not are_at_midnight(evidence):
+        return
+
+    names = periods[0]
+    subject = f"the columns {quote_value(names[0])} to {quote_value(names[-1])} look like parts of each row's period"
+    answers = []
+    if intervals:
+        minutes = 60 // (len(intervals) // 24)
+        meaning = f"{names[0]} begins at 00:00, each has {minutes} minutes"
+        answers.append(option_answer("interval", [str(minutes)], meaning))
+    else:
+        subject += "; if they are, save the file with a row for each, and its time and value in two columns"
+    evidence.ask("header", subject, answers, "each of them is a reading of its own")

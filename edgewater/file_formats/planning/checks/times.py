@@ -130,6 +130,7 @@ def check_time_columns(evidence: Evidence) -> None:
     """Ask if a column that looks like the time is unused, or if a column that does not look like it is used."""
     if evidence.options.time:
         return
+
     first, *others = evidence.time_columns
     varying = [column for column in evidence.other_columns if len(column.survey.distinct - {""}) > 1]
     clocks = [column for column in varying if _CLOCK_NAME.fullmatch(name_words(column.name))]
@@ -140,6 +141,8 @@ def check_time_columns(evidence: Evidence) -> None:
         answers = finer_time_answers(evidence, clocks[:3])
         advice = "" if answers else ", which cannot be read as a time of day; write it as 18:30"
         evidence.ask("times", subject + advice, answers, "the rows have no time of day")
+
+    # In daily rows, a time of day may say when something happened, and then is a reading itself.
     dates = {(row.cells[first.index], evidence.series(row)) for row in evidence.rows}
     if len(others) == 1 and len(dates) == len(evidence.rows) and _EVENT_NAME.search(name_words(others[0].name)):
         answers = [
@@ -148,6 +151,7 @@ def check_time_columns(evidence: Evidence) -> None:
         ]
         subject = f"there is one row for each day: is {quote_value(others[0].name)} its time?"
         raise AmbiguousFileError(subject, answers, evidence.profile)
+
     dates_beside = [column for column in varying if column.is_kind("day")]
     words = name_words(first.name)
     if dates_beside and first.is_kind("moment") and (_EVENT_NAME.search(words) or _RECORD_NAME.search(words)):
@@ -156,6 +160,7 @@ def check_time_columns(evidence: Evidence) -> None:
             f"which column is the time of a reading: {quote_value(dates_beside[0].name)}, {quote_value(first.name)}?"
         )
         raise AmbiguousFileError(subject, answers, evidence.profile)
+
     named = [column for column in varying if is_time_name(column.name) and not column.is_numeric]
     is_guess = evidence.plan.time.unit and evidence.plan.header[first.index] and not is_time_name(first.name)
     if is_guess and len(first.name) > 2 and (named or len({row.us for row in evidence.rows}) == 1 < len(evidence.rows)):
@@ -172,22 +177,28 @@ def check_times_side_by_side(evidence: Evidence) -> None:
     time = plan.time.indexes[-1]
     if evidence.options.columns or time + 1 not in numeric:
         return
+
     stem = re.sub(r"[\W\d_]+", "", evidence.columns[time].name)
-    others = [
-        column.index
-        for column in evidence.other_columns
-        if column.is_kind("moment", "clock")
-        and (column.index + 1 in numeric and not _EVENT_NAME.search(name_words(column.name)))
-        and (column.is_kind("moment") or re.sub(r"[\W\d_]+", "", column.name) == stem)
-        and any(row.cells[column.index].strip() not in {"", row.cells[time].strip()} for row in evidence.rows)
-    ]
-    if others:
-        end = min((index for index in others if index > time), default=len(evidence.columns))
-        own = [column.name for column in plan.columns if time < column.index < end]
-        other, value = (quote_value(evidence.columns[index].name) for index in (others[0], others[0] + 1))
-        subject = f"column {value} seems to have its own times, in {other}; import each part with --time and --columns"
-        answer = option_answer("columns", own, f"only the values that follow {evidence.columns[time].name}")
-        evidence.ask("times", subject, [answer], f"all values of a row have the time in {evidence.columns[time].name}")
+    others = []
+    for column in evidence.other_columns:
+        is_time = column.is_kind("moment", "clock") and not _EVENT_NAME.search(name_words(column.name))
+        if not is_time or column.index + 1 not in numeric:
+            continue
+        # A time of day alone is weak evidence, so it must also be named like the time column.
+        if not column.is_kind("moment") and re.sub(r"[\W\d_]+", "", column.name) != stem:
+            continue
+        if any(row.cells[column.index].strip() not in {"", row.cells[time].strip()} for row in evidence.rows):
+            others.append(column.index)
+    if not others:
+        return
+
+    end = min((index for index in others if index > time), default=len(evidence.columns))
+    own = [column.name for column in plan.columns if time < column.index < end]
+    other = quote_value(evidence.columns[others[0]].name)
+    value = quote_value(evidence.columns[others[0] + 1].name)
+    subject = f"column {value} seems to have its own times, in {other}; import each part with --time and --columns"
+    answer = option_answer("columns", own, f"only the values that follow {evidence.columns[time].name}")
+    evidence.ask("times", subject, [answer], f"all values of a row have the time in {evidence.columns[time].name}")
 
 
 def check_years(evidence: Evidence) -> None:
@@ -235,6 +246,7 @@ def check_stated_zone(evidence: Evidence) -> None:
     """Ask before assuming a zone if a column, the header or a line above the table mentions another zone."""
     if not has_assumed_zone(evidence.plan) or are_at_midnight(evidence):
         return
+
     places = {f"column {quote_value(column.name)}": column.name for column in evidence.time_columns}
     for column in evidence.other_columns:
         cells = sorted({cell.strip() for cell in column.survey.distinct} - {""})
@@ -243,6 +255,7 @@ def check_stated_zone(evidence: Evidence) -> None:
         elif beside_clocks := [match[1] for match in map(_CLOCK_WITH_ZONE.search, column.examples) if match]:
             places[f"column {quote_value(column.name)}"] = " ".join(beside_clocks)
     places |= {f"the line {quote_value(line)}": line for line in evidence.census.above if line not in _header(evidence)}
+
     stated = {place: names for place, text in places.items() if (names := _ZONE.findall(text))}
     offsets = {} if stated else _stated_offsets(evidence)
     local = [column for column in evidence.time_columns if _LOCAL_NAME.search(name_words(column.name))]
@@ -255,6 +268,7 @@ def check_stated_zone(evidence: Evidence) -> None:
         if len(column.survey.distinct - {""}) > 1
         and all(_OFFSET_CELL.fullmatch(cell.removeprefix("UTC").removeprefix("GMT")) for cell in column.examples)
     ]
+
     zones: list[str]
     if changing:
         # Each of the offsets would be wrong for some rows, so the user has to name the region.
@@ -263,7 +277,7 @@ def check_stated_zone(evidence: Evidence) -> None:
     elif stated:
         place = next(iter(stated))
         reason = f"{place} mentions one"
-        zones = [z for name in stated[place] for z in _zones_for(name, stated[place])]
+        zones = [zone for name in stated[place] for zone in _zones_for(name, stated[place])]
     elif offsets:
         reason = f"it says {' and '.join(map(quote_value, list(offsets.values())[:2]))}"
         zones = list(offsets)
@@ -278,6 +292,7 @@ def check_stated_zone(evidence: Evidence) -> None:
         zones = [evidence.plan.time.zone]
     else:
         return
+
     answers = [option_answer("timezone", [zone], f"local time in {zone}") for zone in list(dict.fromkeys(zones))[:4]]
     answers = [*(answers or [ZONE_PLACEHOLDER]), option_answer("timezone", ["UTC"], "UTC")]
     raise AmbiguousFileError(f"its times have no zone, but {reason}", answers, evidence.profile)
@@ -289,24 +304,29 @@ def _stated_offsets(evidence: Evidence) -> dict[str, str]:
     labelled = [(column.name, cell) for column in evidence.other_columns for cell in sorted(column.survey.distinct)[:4]]
     for cells, below in itertools.pairwise([*lines, []]):
         labelled += itertools.pairwise(filter(str.strip, cells))
-        labelled += zip(cells, below, strict=False) if len(cells) > 2 else ()
-    labelled += [
-        ("UTC offset", cell)
-        for column in evidence.other_columns
-        if all(map(_OFFSET_CELL.fullmatch, column.examples))
-        for cell in sorted(column.survey.distinct)[:4]
-    ]
+        if len(cells) > 2:
+            labelled += zip(cells, below, strict=False)
+    for column in evidence.other_columns:
+        if all(map(_OFFSET_CELL.fullmatch, column.examples)):
+            labelled += [("UTC offset", cell) for cell in sorted(column.survey.distinct)[:4]]
+
+    # An unlabelled number is an offset only if it fits the station's longitude, at 15 degrees for each hour.
     for station in filter(None, map(_STATION.search, evidence.census.above[:2])):
         hours = station[1] or station[4]
         longitude = station[2] or station[3]
         if abs(float(longitude) / 15 - float(hours)) < 2:
             labelled.append((f"time zone at longitude {longitude}", hours))
+
     offsets: dict[str, str] = {}
-    for label, value in ((label.strip('#" '), value.strip('" ')) for label, value in labelled):
+    for raw_label, raw_value in labelled:
+        label = raw_label.strip('#" ')
+        value = raw_value.strip('" ')
         if _ZONE_NAME.search(name_words(label)) and (match := _OFFSET.fullmatch(value)):
+            sign = match[1] or "+"
+            whole_hours = int(match[2])
             minutes = int(match[3] or 60 * float(f"0.{match[4] or 0}"))
-            if 0 < 60 * int(match[2]) + minutes <= 14 * 60:
-                offsets.setdefault(f"{match[1] or '+'}{int(match[2]):02}:{minutes:02}", f"{label}: {value}")
+            if 0 < 60 * whole_hours + minutes <= 14 * 60:
+                offsets.setdefault(f"{sign}{whole_hours:02}:{minutes:02}", f"{label}: {value}")
     return offsets
 
 

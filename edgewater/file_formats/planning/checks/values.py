@@ -49,14 +49,17 @@ def check_total_row(evidence: Evidence) -> None:
     last = evidence.sample.last
     if choice not in {"", "skip", "keep"}:
         raise SettingsError(f"--total-row is {quote_value(choice)}; use skip or keep")
+
     if table.total_line:
         evidence.left_out.append(f"line {table.total_line}: it is the sum of the other rows")
     if table.total_line or choice == "keep" or last is None:
         return
+
     for row in evidence.pad([last, evidence.first_rows[0]]):
         columns = _columns_summed_in(evidence, row)
         if not columns:
             continue
+
         subject = f"line {row.line} is the sum of the other rows in {list_names(columns)}"
         keep = option_answer("total_row", ["keep"], "it is a reading like the others")
         if sum(other.line == row.line for other in (*evidence.rows, *evidence.first_rows[1:2])) > 1:
@@ -64,9 +67,8 @@ def check_total_row(evidence: Evidence) -> None:
             raise AmbiguousFileError(f"{subject}; if it is a total, remove it", [keep], evidence.profile)
         if choice == "skip":
             raise TotalRowError(row.line)
-        raise AmbiguousFileError(
-            subject, [option_answer("total_row", ["skip"], "leave it out"), keep], evidence.profile
-        )
+        skip = option_answer("total_row", ["skip"], "leave it out")
+        raise AmbiguousFileError(subject, [skip, keep], evidence.profile)
 
 
 def _columns_summed_in(evidence: Evidence, row: Row) -> list[ColumnPlan]:
@@ -117,13 +119,17 @@ def check_numbers_as_texts(evidence: Evidence) -> None:
             continue
         if plan.texts and find_list(column):
             continue
+
         texts = _texts_in(evidence, plan, column)
         decorated = [
             cell for cell in texts if _DECORATED_NUMBER.fullmatch(cell) and re.search(r"\d[.,]\d|[\s<>]", cell)
         ]
-        lost = sum(texts[cell] for cell in decorated) + column.numbers * plan.texts
+        lost = sum(texts[cell] for cell in decorated)
+        if plan.texts:
+            lost += column.numbers
         has_decimals = any(re.search(r"\d[.,]\d", cell) for cell in column.number_examples)
         are_marks = 0 < len(texts) <= _WORDS_MAX and (has_decimals or all(map(_MISSING_WORD.fullmatch, texts)))
+
         if plan.texts and column.numbers and are_marks and not decorated:
             hidden.append(plan)
             words += texts
@@ -142,14 +148,16 @@ def check_numbers_as_texts(evidence: Evidence) -> None:
         elif texts and column.numbers and not plan.texts:
             mixed.append(plan)
             strays += texts
+
     if hidden:
         marks = [word for word, _ in words.most_common()]
         shown = " or ".join(map(quote_value, marks[:3]))
         subject = f"most cells of {list_names(hidden)} are {shown}, and the others are numbers"
         answer = option_answer("missing", marks, "no reading there; the numbers are readings")
         evidence.ask("texts", subject, [answer], "store all of them as texts, also the numbers")
+
     if mixed:
-        example = quote_value(strays.most_common(1)[0][0])
+        example = quote_value(max(strays, key=lambda text: strays[text]))
         evidence.notes.append(
             f"{list_names(mixed)}: {count_of(strays.total(), 'cell')} such as {example} stored as text "
             "among the numbers (--missing)"
@@ -160,25 +168,30 @@ def check_extreme_values(evidence: Evidence) -> None:
     """Ask about numbers such as 999.9 or 32767 that lie far outside the other values of their reading."""
     if "none" in evidence.options.missing:
         return
-    found: list[tuple[str, float]] = []
+
+    suspects: list[tuple[str, float]] = []
     constant: list[tuple[str, float]] = []
     for plan in evidence.numeric_plans:
         for mark, others in _marks_in(evidence, plan):
             if others and all(_is_far(mark, numbers) for numbers in others):
-                found.append((plan.name, mark))
+                suspects.append((plan.name, mark))
             elif not others:
                 constant.append((plan.name, mark))
+
     # A column with nothing but 99 is suspect only in a file that uses such marks, but -99 and 9999 always are.
-    found += [(name, mark) for name, mark in constant if found or (len(evidence.rows) > 2 and not 0 < mark <= 999)]
-    if constant and not found:
+    suspects += [
+        (name, mark) for name, mark in constant if suspects or (len(evidence.rows) > 2 and not 0 < mark <= 999)
+    ]
+
+    if constant and not suspects:
         name, mark = constant[0]
         evidence.notes.append(
             f"column {quote_value(name)} has only {_format_mark(mark)}, taken as a reading (--missing)"
         )
-    if found:
-        listed = ", ".join(f"{_format_mark(mark)} in {quote_value(name)}" for name, mark in found[:4])
-        subject = f"some numbers look like marks for missing values: {listed}{', ...' * (len(found) > 4)}"
-        marks = [f"{name}={_format_mark(mark)}" for name, mark in found]
+    if suspects:
+        listed = ", ".join(f"{_format_mark(mark)} in {quote_value(name)}" for name, mark in suspects[:4])
+        subject = f"some numbers look like marks for missing values: {listed}{', ...' * (len(suspects) > 4)}"
+        marks = [f"{name}={_format_mark(mark)}" for name, mark in suspects]
         evidence.ask("extremes", subject, [option_answer("missing", marks, "no reading there")], "they are readings")
 
 
