@@ -39,7 +39,7 @@ class TestCommandLine:
     @pytest.mark.parametrize(
         ("line", "words"),
         [
-            ("agnet run", ["there is no command 'agnet'; did you mean agent?", "`edgewater --help`"]),
+            ("agnet run", ["there is no command 'agnet'; did you mean agent?", "`edgewater help --all`"]),
             ("agent rnu", ["there is no subcommand 'rnu'; did you mean run?", "`edgewater agent --help`"]),
             ("agent run --devcie pump-7", ["there is no option --devcie; did you mean --device?"]),
             ("agent run --device", ["option --device needs a value", "`edgewater agent run --help`"]),
