@@ -90,7 +90,7 @@ def _commit_change(lake: Commits, change: CatalogChange) -> None:
 
     # Fencing a step would discard its waiting results, and one that is removed would never compute them again.
     edited_steps = [entry.progress_name for entry in before if entry.kind == "keyed" and entry not in entries]
-    fenced = {position for position in change.states if position[0].endswith(REFRESH)}
+    fenced = {(name, slot) for name, slot in change.states if name.endswith(REFRESH)}
     if (positions := fenced | list_step_positions(edited_steps)) and lake.flush_uncommitted(positions):
         raise FencedError("a step had uncommitted results")
 
@@ -98,10 +98,12 @@ def _commit_change(lake: Commits, change: CatalogChange) -> None:
         edits[JOB_CATALOG] = TableEdits(None, [encode_catalog(entries)])
     if (views := _list_view_rows(entries)) != _list_view_rows(before):
         edits[JOB_TABLES] = TableEdits(None, [pa.Table.from_pylist(views, SCHEMA)])
+
     store = snapshot.progress
     if any(store.get_transaction(*position) > snapshot.transaction for position in change.states):
         commit_pending_rows(lake)
         raise FencedError("the progress of a table is ahead of its rows")
+
     links = [store.update_state(name, slot, state) for (name, slot), state in change.states.items()]
     commit(lake, snapshot, edits, _TIMEOUT_S, again=False, links=[*links, store.update_state(CATALOG_POSITION, 0, b"")])
 

@@ -25,6 +25,7 @@ def check_drop(snapshot: InternalSnapshot, table: str) -> None:
     """Raise RejectError if `table` does not exist, is not the user's own, or is read by a job."""
     if table in _OWN_TABLES or table.startswith(_OWN_PREFIX):
         raise RejectError(f"table {table} is Edgewater's own, and cannot be dropped")
+
     entries = list_entries(snapshot)
     for entry in entries:
         if entry.name == table:
@@ -32,7 +33,8 @@ def check_drop(snapshot: InternalSnapshot, table: str) -> None:
                 f"table {table} is {KIND_NAMES[entry.kind]} of job {entry.job_name}; remove it from the job and start "
                 f"the job again, or run `edgewater jobs delete {entry.job_name} --data`"
             )
-    snapshot.columns(table)
+
+    snapshot.columns(table)  # This raises the usual error if there is no such table.
     for entry in entries:
         if entry.kind != "batch" and entry.reads_table(table):
             raise RejectError(

@@ -45,22 +45,28 @@ def find_cuts(slicer: Slicer, region: Region, rows_max: int | None) -> list[int]
     scans = [scan for scan in slicer.plan.scans if scan.reach is not None]
     if not scans or not region:
         return []
+
     snapshot = slicer.snapshot
     if rows_max is not None:
         rows_max = slicer.limit_part_rows(rows_max)
     sizes = [sum(snapshot.rows(table) for table in scan.source.tables if table in snapshot.tables) for scan in scans]
     if rows_max is not None and max(sizes) <= rows_max:
         return []
+
+    # The largest input decides the cost of a part, so only its rows are counted.
     scan = scans[sizes.index(max(sizes))]
     shift = sum_shifts(scan.reach or ())
     # Each part also reads the windows around it, so parts should be longer than those.
-    width = max(_BUCKET_US_MIN, (shift.high - shift.low + 1) * (1 if rows_max is None else 4))
+    reach_us = shift.high - shift.low + 1
+    width = max(_BUCKET_US_MIN, reach_us if rows_max is None else 4 * reach_us)
     buckets = _count_rows_by_bucket(scan.source, region, width)
     size = rows_max or "(sum(n) OVER () + 1) // 2"
     parts = f"SELECT bucket, (sum(n) OVER (ORDER BY bucket DESC) - n) // ({size}) AS part FROM ({buckets})"  # noqa: S608
     sql = f"SELECT min(bucket) * {width} AS cut FROM ({parts}) GROUP BY part ORDER BY cut"  # noqa: S608
+
     inputs = dict.fromkeys(slicer.plan.sources, ()) | {scan.source.name: region}
-    cuts = slicer.run(slicer.bind(sql, inputs))["cut"].to_pylist()[1:]
+    part_starts = slicer.run(slicer.bind(sql, inputs))["cut"].to_pylist()
+    cuts = part_starts[1:]  # The first part begins where the region does.
     return [cut for cut in cuts if cut is not None and region[0].start < cut < region[-1].end]
 
 
@@ -116,11 +122,14 @@ def evaluate_parts(
             evaluation.rows.append(slicer.run(cast_results(slicer.select(part), columns)))
         except RejectError as error:
             evaluation.error = str(error)
-            halves = _halve(slicer, part) if queries + len(pending) < _QUERIES_MAX and has_time_left() else []
-            pending.extend(halves)
-            evaluation.failed += [] if halves else part
+            may_retry = queries + len(pending) < _QUERIES_MAX and has_time_left()
+            if may_retry and (halves := _halve(slicer, part)):
+                pending.extend(halves)
+            else:
+                evaluation.failed += part
         else:
             evaluation.done += part
+
         if evaluation.error and not has_time_left():
             evaluation.failed += [span for rest in pending for span in rest]
             break

@@ -81,6 +81,7 @@ def find_excluded_before(slicer: Slicer, start: int, expiring: Collection[str]) 
     """Return `start` if the `expiring` tables have rows that belong to earlier results, and otherwise BEFORE_ALL."""
     if start == BEFORE_ALL:
         return BEFORE_ALL
+
     width = 0
     for scan in slicer.plan.scans:
         if scan.reach is None or not any(table in expiring for table in scan.source.tables):
@@ -92,6 +93,7 @@ def find_excluded_before(slicer: Slicer, start: int, expiring: Collection[str]) 
             return start
     if not width:
         return BEFORE_ALL
+
     # Only the query knows whether the rows just after the cutoff belong to a window that began before it.
     try:
         has_cut_window = slicer.run(f"{slicer.select((Span(start - width, start),))} LIMIT 1").num_rows > 0

@@ -74,6 +74,7 @@ def check_user_deletion(snapshot: InternalSnapshot, predicate: RowPredicate) -> 
     else:
         description = _describe(owner)
         time, horizon = _find_horizon(snapshot, owner)
+
     is_frozen = span_condition(Span(BEFORE_ALL, horizon), time, None) if time and horizon > BEFORE_ALL else "false"
     sql = f"FROM {quote_identifier(table)} WHERE (\n{predicate.sql}\n) AND ({is_frozen}) IS NOT TRUE LIMIT 1"
     if snapshot.query(sql, predicate.parameters).arrow().num_rows:

@@ -9,6 +9,7 @@ Limits: the horizon is at most an eighth of the retention age ahead of the cutof
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -65,12 +66,12 @@ def find_next_cutoff(age_s: int, now_us: int) -> int:
 
 def find_horizon(plan: Plan, cutoffs: Mapping[str, int]) -> int:
     """Return the first result time that needs no row from before its table's cutoff, apart from carried rows."""
-    horizons = [
-        cutoffs[table] - sum_shifts(scan.reach).low
-        for scan in plan.scans
-        for table in scan.source.tables
-        if scan.reach is not None and cutoffs.get(table, BEFORE_ALL) > BEFORE_ALL
-    ]
+    horizons = []
+    for scan in plan.scans:
+        for table in scan.source.tables:
+            cutoff = cutoffs.get(table, BEFORE_ALL)
+            if scan.reach is not None and cutoff > BEFORE_ALL:
+                horizons.append(cutoff - sum_shifts(scan.reach).low)
     return BEFORE_ALL if plan.full_refresh_reason else max(horizons, default=BEFORE_ALL)
 
 
@@ -103,18 +104,19 @@ def find_refusal(plan: Plan, progress: Progress | None, retentions: Mapping[str,
     """Return why a stored table with this plan could not stay equal to a recomputation, or an empty string."""
     if plan.missing:
         return ""  # The plan is a guess until the columns of all inputs are known.
+
     for scan in plan.scans:
         for table in scan.source.tables:
             retention = retentions.get(table, Retention())
             if retention.age_s is not None and (conflict := _find_conflict(plan, scan, retention.age_s)):
-                problem, remedy = conflict
                 deletes = f"retention deletes rows of {table} after {format_duration(retention.age_s)}"
-                return f"{deletes}, and {problem}; {remedies.fill_period(remedy, retention.age_s)}"
+                return f"{deletes}, and {conflict.problem}; {remedies.fill_period(conflict.remedy, retention.age_s)}"
             if (scan.reach is None or plan.full_refresh_reason) and _has_lost_rows(progress, retention):
                 return (
                     f"its results depend on all rows of {table}, and retention has deleted some of them; to start "
                     "again from the remaining rows, give the table another name"
                 )
+
     if progress is not None and progress.horizon > BEFORE_ALL and has_other_windows(plan, progress):
         return OTHER_WINDOWS
     return ""
@@ -130,12 +132,15 @@ def has_outdated_carry(plan: Plan, progress: Progress, journal: Journal, expirin
     searches = [step.rows for scan in plan.scans for step in scan.neighbors]
     if progress.horizon == BEFORE_ALL or not searches:
         return False
-    return progress.carry not in ("", plan.carry) or any(
-        table not in expiring and journal.find_changes(table, progress.processed)
-        for source in plan.sources.values()
-        if source.time is None and any(source.input_name in rows for rows in searches)
-        for table in source.tables
-    )
+    if progress.carry not in ("", plan.carry):
+        return True
+
+    # A lookup table that a search reads can decide which rows are neighbors.
+    lookup_tables: list[str] = []
+    for source in plan.sources.values():
+        if source.time is None and any(source.input_name in rows for rows in searches):
+            lookup_tables += source.tables
+    return any(table not in expiring and journal.find_changes(table, progress.processed) for table in lookup_tables)
 
 
 def _has_lost_rows(progress: Progress | None, retention: Retention) -> bool:
@@ -144,7 +149,12 @@ def _has_lost_rows(progress: Progress | None, retention: Retention) -> bool:
     return has_results and retention.cutoff > BEFORE_ALL
 
 
-def _find_conflict(plan: Plan, scan: Scan, age_s: int) -> tuple[str, str] | None:
+class _Conflict(NamedTuple):
+    problem: str
+    remedy: str
+
+
+def _find_conflict(plan: Plan, scan: Scan, age_s: int) -> _Conflict | None:
     """Return why a retention of `age_s` would change the results of a scan, and the remedy."""
     if scan.reach is None or plan.full_refresh_reason:
         # What follows the cause in a reason is advice for a lake without retention.
@@ -152,16 +162,18 @@ def _find_conflict(plan: Plan, scan: Scan, age_s: int) -> tuple[str, str] | None
         remedy = plan.remedy or (remedies.ROLLUP if plan.full_refresh_reason else remedies.BOUND_JOIN)
         if plan.full_refresh_reason == HAD_NO_ZONE:
             remedy = remedies.DEFAULT_ZONE
-        return f"the results depend on all rows ({cause})", remedy
+        return _Conflict(f"the results depend on all rows ({cause})", remedy)
+
     shift = sum_shifts(scan.reach)
-    if 4 * max(shift.window, shift.high - shift.low) > 3 * age_s * 1_000_000:
-        return "a window with its margins is longer than three quarters of that", remedies.SHORTEN
+    window_us = max(shift.window, shift.high - shift.low)
+    if 4 * window_us > 3 * age_s * 1_000_000:
+        return _Conflict("a window with its margins is longer than three quarters of that", remedies.SHORTEN)
     if any(step.gap is not None for step in scan.neighbors):
-        return "a session can last longer", remedies.SPLIT_SESSIONS
+        return _Conflict("a session can last longer", remedies.SPLIT_SESSIONS)
     if any(step.after for step in scan.neighbors):
-        return "a result waits for the next row however long that takes", remedies.LOOK_BACK
+        return _Conflict("a result waits for the next row however long that takes", remedies.LOOK_BACK)
     if not _can_carry(scan):
-        return "lag() or ASOF reads rows that are computed from other times", remedies.STORE_FIRST
+        return _Conflict("lag() or ASOF reads rows that are computed from other times", remedies.STORE_FIRST)
     return None
 
 

@@ -42,6 +42,7 @@ def select_hours(snapshot: InternalSnapshot) -> str:
     """Return the SELECT of the view: the stored hours, and those that have changed since they were stored."""
     if STORED_HOURS not in snapshot.tables:
         return select_with_mean(HOURS_SQL)
+
     plan = plan_hours(snapshot)
     progress = snapshot.progress.read_progress(STORED_HOURS) or Progress()
     slicer = Slicer(snapshot, STORED_HOURS, plan, progress)
@@ -51,6 +52,7 @@ def select_hours(snapshot: InternalSnapshot) -> str:
         processed = min(progress.processed, snapshot.transaction)
         pending = replace(progress, processed=processed, invalid=(*progress.invalid, *progress.failed))
         changed = Merger(snapshot).find_changed(STORED_HOURS, slicer, pending)
+
     select = f"FROM {STORED_HOURS}"
     # The horizon follows the expiry of minutes only at the next refresh.
     frozen_end = find_expired_hours_end(snapshot) if hours_outlive_minutes(snapshot) else progress.horizon

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.errors import LimitError, RejectError
 from lake.derived.sources import get_input_name
@@ -23,8 +23,14 @@ __all__ = ["TABLES_MAX", "inline_query", "list_scans"]
 TABLES_MAX = 200
 _PURE_TABLE_FUNCTIONS = {"range", "generate_series", "unnest", "repeat", "repeat_row", "json_each", "json_tree"}
 
-_Scope = Mapping[str, tuple[Node, list[str]] | None]
-"""The visible CTEs: each one's expanded query and column names, or None for a recursive one, which is not expanded."""
+
+class _ExpandedCte(NamedTuple):
+    query: Node
+    column_names: list[str]
+
+
+_Scope = Mapping[str, _ExpandedCte | None]
+"""The visible CTEs by name. A recursive one is None, because it is not expanded."""
 
 
 def inline_query(table: str, query: str, views: Mapping[str, str]) -> Node:
@@ -71,17 +77,21 @@ class _Inliner:
             return self._expand_table(item, scope, parents)
         if item.get("type") == "TABLE_FUNCTION":
             item = _with_subquery_input(item)
-        kept = []
+
+        # Each CTE can read those before it, so the scope grows as they are expanded.
+        recursive_ctes = []
         for entry in (item.get("cte_map") or {}).get("map", ()):
             name = entry["key"].lower()
             definition = entry["value"]
             if definition["query_node"]["type"] == "RECURSIVE_CTE_NODE":
                 scope = {**scope, name: None}
-                kept.append(self._expand(entry, scope, parents))
+                recursive_ctes.append(self._expand(entry, scope, parents))
             else:
-                scope = {**scope, name: (self._expand(definition["query_node"], scope, parents), definition["aliases"])}
+                query = self._expand(definition["query_node"], scope, parents)
+                scope = {**scope, name: _ExpandedCte(query, definition["aliases"])}
+
         return {
-            key: {"map": kept} if key == "cte_map" else self._expand(value, scope, parents)
+            key: {"map": recursive_ctes} if key == "cte_map" else self._expand(value, scope, parents)
             for key, value in item.items()
         }
 
@@ -93,8 +103,8 @@ class _Inliner:
             definition = scope[name]
             if definition is None:
                 return dict(table)
-            node = _copy(definition[0])
-            names = definition[1]
+            node = _copy(definition.query)
+            names = definition.column_names
             self._count(len(list_scans(node)))
         elif name in self._views:
             node = self.expand_text(name, self._views[name], parents)
@@ -102,6 +112,7 @@ class _Inliner:
             self._count(1)
             given = {"alias": alias, "column_name_alias": table["column_name_alias"], "source": name}
             return _make_table(get_input_name(name)) | given | {"sample": table["sample"]}
+
         subquery: Node = parse_template("FROM (SELECT 1)")["from_table"]
         subquery["subquery"]["node"] = node
         subquery["sample"] = table["sample"]
@@ -126,6 +137,7 @@ def _with_subquery_input(call: Node) -> Node:
         return call
     if name not in WINDOW_MACROS:
         raise RejectError(f"changes to what {name}() reads cannot be tracked; name the tables after FROM")
+
     call = _copy(call)
     argument = find_macro_argument(call, "rows")
     if argument is None or argument["expression"]["class"] == "SUBQUERY":
@@ -134,6 +146,7 @@ def _with_subquery_input(call: Node) -> Node:
     path = expression.get("column_names") or expression.get("literal", {}).get("text", "").split(".")
     if not path[-1]:
         raise RejectError(f"the first argument of {name}() must be a table or a subquery")
+
     subquery = parse_template("SELECT (FROM t)")["select_list"][0]
     subquery["subquery"]["node"]["from_table"] = _make_table(path[-1]) | {"qualified_name": {"path": path}}
     argument["expression"] = subquery | {"alias": expression["alias"]}

@@ -50,9 +50,11 @@ def plan_join(join: Node, left: Scope, right: Scope, *, bounds_full_joins: bool)
         replace(column, is_hidden=column.is_hidden or column.name.lower() in shared) for column in right.columns
     ]
     scope = Scope([*left.columns, *right_columns], left.is_open or right.is_open)
+
     conditions = _split_conjunction(join.get("condition"))
     comparisons = _list_comparisons(scope, conditions) + _compare_shared_columns(join, scope, left, right, shared)
     positions = range(len(scope.columns))
+
     if join["ref_type"] == "ASOF" and kind in ("INNER", "LEFT"):
         if len(comparisons) == len(conditions) + len(shared):
             _plan_asof_join(join, scope, width, comparisons)
@@ -62,17 +64,23 @@ def plan_join(join: Node, left: Scope, right: Scope, *, bounds_full_joins: bool)
     if kind == "INNER":
         _carry_bounds(scope, comparisons, lambda _: True)
         return scope
+
     # A row of the outer side appears whether or not the condition holds, so only the other side can be bounded.
-    across = [
-        item for item in comparisons if (item.smaller.trace.column < width) != (item.greater.trace.column < width)
-    ]
+    across = [comparison for comparison in comparisons if _compares_both_sides(comparison, width)]
     if kind in ("LEFT", "SEMI", "ANTI"):
         _carry_bounds(scope, across, lambda index: index < width)
         return scope.forget(positions[:width]) if kind == "LEFT" else Scope(scope.columns[:width], left.is_open)
     if kind == "RIGHT":
         _carry_bounds(scope, across, lambda index: index >= width)
         return scope.forget(positions[width:])
-    return _plan_full_join(scope, across, shared) if kind == "FULL" and bounds_full_joins else scope.forget()
+    if kind == "FULL" and bounds_full_joins:
+        return _plan_full_join(scope, across, shared)
+    return scope.forget()
+
+
+def _compares_both_sides(comparison: _Comparison, width: int) -> bool:
+    """Return True if exactly one of the columns is among the first `width`, which are those of the left side."""
+    return (comparison.smaller.trace.column < width) != (comparison.greater.trace.column < width)
 
 
 def _plan_full_join(scope: Scope, comparisons: list[_Comparison], shared: list[str]) -> Scope:
@@ -91,6 +99,7 @@ def _plan_full_join(scope: Scope, comparisons: list[_Comparison], shared: list[s
             merged = Column(left.name, left.lineage | right.lineage, merged=left.parts | right.parts)
             is_shared = left.name.lower() in shared and right.name.lower() == left.name.lower() and not left.is_hidden
             merged_at.setdefault(position, []).append(replace(merged, is_hidden=not is_shared))
+
     columns = []
     for position, column in enumerate(scope.forget().columns):
         added = merged_at.get(position, [])
@@ -159,33 +168,39 @@ def _carry_bounds(scope: Scope, comparisons: list[_Comparison], may_gain: Callab
     equal = []
     for comparison in comparisons:
         low, high = comparison.smaller.trace, comparison.greater.trace
-        for smaller, greater in [(low, high), (high, low)] if comparison.is_equality else [(low, high)]:
+        directions = [(low, high), (high, low)] if comparison.is_equality else [(low, high)]
+        for smaller, greater in directions:
             pair = (smaller.column, greater.column)
             bound = smaller.total.high - greater.total.low
             excess[pair] = min(bound, excess.get(pair, bound))
             windows[pair] = max(smaller.total.window, greater.total.window)
             if comparison.is_equality and not smaller.shifts and not greater.shifts:
                 equal.append(pair)
+
     for _ in comparisons:  # Bounds can pass through several conditions.
         for (target, origin), bound in excess.items():
+            # Two columns are close only if their difference is bounded in both directions.
             if may_gain(target) and (origin, target) in excess and target != origin:
                 lineage = scope.columns[origin].lineage
                 least, most = sorted((-bound, excess[origin, target]))
                 window = 0 if windows[target, origin] else most - least
                 devices = lineage.device_scans if (target, origin) in equal else frozenset()
-                scope.add_lineage(target, Lineage(devices, lineage.extend((Shift(least, most, window),)).reaches))
+                shifted = lineage.extend((Shift(least, most, window),))
+                scope.add_lineage(target, Lineage(devices, shifted.reaches))
 
 
 def _plan_asof_join(join: Node, scope: Scope, width: int, comparisons: list[_Comparison]) -> None:
     """Bound the right side of an ASOF join by the left side's time and device."""
-    pairs = [sorted((item.smaller, item.greater), key=lambda side: side.trace.column >= width) for item in comparisons]
-    if any(not left.trace.column < width <= right.trace.column for left, right in pairs):
+    if not all(_compares_both_sides(comparison, width) for comparison in comparisons):
         return
-    keys = [pair for pair, item in zip(pairs, comparisons, strict=True) if item.is_equality]
-    inequalities = [(pair, item) for pair, item in zip(pairs, comparisons, strict=True) if not item.is_equality]
+    inequalities = [comparison for comparison in comparisons if not comparison.is_equality]
     if len(inequalities) != 1:
         return
-    (left_time, right_time), inequality = inequalities[0]
+
+    inequality = inequalities[0]
+    left_time, right_time = _order_sides(inequality)
+    keys = [_order_sides(comparison) for comparison in comparisons if comparison.is_equality]
+
     device = None
     device_scans = frozenset[int]()
     for index, (left, right) in enumerate(keys):
@@ -193,6 +208,7 @@ def _plan_asof_join(join: Node, scope: Scope, width: int, comparisons: list[_Com
             scope.add_lineage(left.trace.column, Lineage(scans))
             device = index
             device_scans = scans
+
     looks_back = inequality.greater is left_time
     neighbors = Neighbors(
         rows=select_neighbors(join["right"], None, [right.node for _, right in keys], right_time.node, device),
@@ -202,6 +218,12 @@ def _plan_asof_join(join: Node, scope: Scope, width: int, comparisons: list[_Com
         before=int(looks_back),
         after=int(not looks_back),
     )
+
     offset = left_time.trace.total
     steps = Shift(-offset.high, -offset.low), neighbors
     scope.add_lineage(left_time.trace.column, scope.get_lineage(right_time.trace).extend(steps))
+
+
+def _order_sides(comparison: _Comparison) -> list[_Side]:
+    """Return the operand from the left side of the join, and then the one from its right side."""
+    return sorted((comparison.smaller, comparison.greater), key=lambda side: side.trace.column)

@@ -98,6 +98,7 @@ class Merger:
         exists = entry.name in snapshot.tables and (progress is not None or bool(snapshot.files(entry.name)))
         if exists and progress is None:
             return None  # Nothing is known about the rows until the engine has adopted them.
+
         plan = plan_stored_table(snapshot, entry, progress)
         retentions = read_retentions(snapshot.progress, plan.tables)
         progress = progress or Progress()
@@ -110,11 +111,13 @@ class Merger:
             or has_outdated_carry(plan, progress, snapshot.journal, retentions)
         ):
             return self._show_stored(entry, progress)
+
         slicer = Slicer(snapshot, entry.name, plan, progress)
         changed = self.find_changed(entry.name, slicer, progress) if is_current and exists else EVERYTHING
         changed = clip_region(changed, max(progress.horizon, find_lost_horizon(plan, retentions)))
         if not changed:
             return self._show_stored(entry, progress)
+
         stored = {column.name: column for column in snapshot.stored_columns(entry.name)}
         columns = [stored[name] for name in progress.columns] if is_current and exists else slicer.find_columns()
         if problem := explain_hidden_columns(snapshot, entry.name, plan.time, progress, (c.name for c in columns)):
@@ -122,6 +125,8 @@ class Merger:
         select = recomputed = cast_results(slicer.select(changed), columns)
         if plan.unguarded_sql:  # A row without a zone must fail here, and not in the reader's query.
             slicer.run(f"SELECT count(COLUMNS(*)) FROM ({select})")  # noqa: S608 - the user's query
+
+        # The stored rows still answer for everything outside the changed region.
         if exists and changed != EVERYTHING:
             names = ", ".join(quote_identifier(column.name) for column in columns if column.name in stored)
             device = plan.device if plan.device in stored else None

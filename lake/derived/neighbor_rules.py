@@ -11,7 +11,15 @@ from lake.derived.time_expressions import get_arguments, read_count, read_interv
 from lake.query.macros.series_macros import SERIES_COLUMNS
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
 
-__all__ = ["Partitioning", "apply_partitionings", "plan_series", "plan_session", "plan_window", "select_neighbors"]
+__all__ = [
+    "Partitioning",
+    "apply_partitionings",
+    "find_macro_expression",
+    "plan_series",
+    "plan_session",
+    "plan_window",
+    "select_neighbors",
+]
 
 NEIGHBORS_MAX = 10_000
 """A frame with more rows counts as unbounded."""
@@ -41,6 +49,8 @@ def apply_partitionings(scope: Scope, trace: Trace | None, partitionings: Sequen
     """Return the lineage of an expression in a SELECT whose results depend on other rows of these partitions."""
     if trace is None:
         return Lineage()
+
+    # Each partitioning widens the reach at one level of the expression's nested time functions.
     inserted: list[list[Shift | Neighbors]] = [[] for _ in trace.levels]
     for partitioning in partitionings:
         if any(key.levels[0] in trace.levels for key in partitioning.keys):
@@ -61,6 +71,7 @@ def apply_partitionings(scope: Scope, trace: Trace | None, partitionings: Sequen
             inserted[level].append(step)
     if not any(inserted):
         return scope.get_lineage(trace)
+
     steps: Reach = ()
     siblings = sum(map(len, inserted))
     for index, frames in enumerate(inserted):
@@ -75,24 +86,28 @@ def plan_window(select: Node, scope: Scope, window: Node) -> Partitioning:
     """Return the rows that a window function of `select` depends on."""
     traces = [scope.trace(key) for key in window["partitions"]]
     partitioning = Partitioning(tuple(filter(None, traces)))
+
     first = window["orders"][0] if window["orders"] else None
     if first is None or first["type"] == "DESCENDING" or first["null_order"] not in ("ORDER_DEFAULT", "NULLS LAST"):
         return partitioning
     order = scope.trace(first["expression"])
     if order is None or window.get("arg_orders"):
         return partitioning
+
     if window["type"] in _FRAMED_FUNCTIONS and all(window[end].endswith("_RANGE") for end in ("start", "end")):
         return replace(partitioning, order=order, frame=_read_range_frame(window))
     counts = _count_neighbors(window)
     if counts is None or not _can_search(select, scope, traces, first["expression"]):
         return partitioning
+
     keys = scope.resolve(window["partitions"])
     device, device_scans = _find_device_key(scope, traces)
     where = scope.resolve(select["where_clause"])
     time = scope.resolve(first["expression"])
     rows = select_neighbors(select["from_table"], where, keys, time, device)
     source = _find_filtered_source(select["from_table"], [where, keys, time])
-    frame = Neighbors(rows, rows, len(keys), device_scans, *counts, filtered_source=source)
+    before, after = counts
+    frame = Neighbors(rows, rows, len(keys), device_scans, before, after, filtered_source=source)
     return replace(partitioning, order=order, frame=frame)
 
 
@@ -152,12 +167,20 @@ def _count_neighbors(window: Node) -> tuple[int, int] | None:
                 offsets.append(-count if "PRECEDING" in window[end] else count)
     else:
         return None
-    return (-min(offsets), max(offsets)) if max(map(abs, offsets)) <= NEIGHBORS_MAX else None
+
+    before, after = -min(offsets), max(offsets)
+    return (before, after) if max(before, after) <= NEIGHBORS_MAX else None
+
+
+def find_macro_expression(call: Node, parameter: str) -> Node | None:
+    """Return the expression that a call of a window macro passes for `parameter`, if it passes one."""
+    argument = find_macro_argument(call, parameter)
+    return None if argument is None else argument.get("expression")
 
 
 def plan_session(call: Node, source: Node, rows: Scope) -> Scope:
     """Return the columns of `session()` over the subquery `source`, whose columns are `rows`."""
-    gap, key, split = ((find_macro_argument(call, name) or {}).get("expression") for name in ("gap", "key", "split"))
+    key = find_macro_expression(call, "key")
     if key is None:
         keys = []
     elif key.get("function_name") == "row":
@@ -166,17 +189,20 @@ def plan_session(call: Node, source: Node, rows: Scope) -> Scope:
         keys = [key]
     traces = [rows.trace(node) for node in keys]
     result = rows.forget(trace.column for trace in traces if trace is not None and not trace.shifts)
+
     time = rows.find(["ts"])
-    longest_gap = read_interval(gap)
-    part = read_interval(split)
+    longest_gap = read_interval(find_macro_expression(call, "gap"))
+    part = read_interval(find_macro_expression(call, "split"))
     lineage = Lineage()
     if time is not None and part is not None:
+        # A split limits the length of a session, so no search for its ends is needed.
         lineage = rows.columns[time].lineage.extend((Shift(-part.longest, part.longest, part.longest),))
     elif time is not None and longest_gap is not None:
         device, device_scans = _find_device_key(rows, traces)
         select = select_neighbors(source, None, keys, parse_template("SELECT ts")["select_list"][0], device)
         step = Neighbors(select, select, len(keys), device_scans, gap=max(longest_gap.longest, 0))
         lineage = rows.columns[time].lineage.extend((step,))
+
     if time is not None:
         result.add_lineage(time, lineage)
     result.columns.append(Column("window_start", lineage))
@@ -188,12 +214,13 @@ def plan_series(call: Node, rows: Scope) -> Scope:
 
     `since` and `until` do not change the reach, because a value holds for at most `max_gap` with them as well.
     """
-    every, max_gap, zone = (
-        (find_macro_argument(call, name) or {}).get("expression") for name in ("every", "max_gap", "timezone")
-    )
+    every = find_macro_expression(call, "every")
+    max_gap = find_macro_expression(call, "max_gap")
+    zone = find_macro_expression(call, "timezone")
     time = rows.find(["ts"])
     position = rows.find(["device"])
     device = Column("device") if position is None else rows.columns[position]
+
     zones = [] if zone is None else [zone]
     # Only a literal zone gets the margin for clock changes.
     window = shift_of_bucket(read_interval(every), zones) if all("literal" in item for item in zones) else None
@@ -202,12 +229,13 @@ def plan_series(call: Node, rows: Scope) -> Scope:
     if time is not None and window is not None and gap is not None and gap.shortest >= 0:
         shift = Shift(window.low - gap.longest, window.high + gap.longest, window.window)
         lineage = rows.columns[time].lineage.extend((shift,))
-    name = call["function"]["function_name"]
+
+    time_name, *value_names = SERIES_COLUMNS[call["function"]["function_name"]]
     return Scope(
         [
             Column("device", Lineage(device.lineage.device_scans), device_tables=device.device_tables),
             Column("name"),
-            Column(SERIES_COLUMNS[name][0], lineage),
-            *map(Column, SERIES_COLUMNS[name][1:]),
+            Column(time_name, lineage),
+            *map(Column, value_names),
         ]
     )

@@ -124,7 +124,11 @@ class NeighborSearch:
             )["distance"]
             if distance is None or distance + gap < beyond.end - beyond.start:
                 break
-        return bound if distance is None else bound + direction * int(distance) + (direction == _FORWARD)
+
+        if distance is None:
+            return bound
+        farthest = bound + direction * int(distance)
+        return farthest + 1 if direction == _FORWARD else farthest  # A span excludes its end.
 
 
 def _widen_beyond(span: Span, direction: int, extra_us: int = 0) -> Iterator[Span]:

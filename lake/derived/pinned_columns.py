@@ -74,20 +74,19 @@ def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> 
     text = "\n".join([query, *(view.query for view in views)]).lower()
     registered_reads = [name for entry in snapshot.catalog if entry.name == reader for name in entry.reads]
     registered_views = _list_views(snapshot, registered_reads)
+
     pins = {column.name.lower(): (reader, column) for column in read_pins(snapshot, reader)}
     for view in views:
         for column in read_pins(snapshot, view.name):
             owner, pinned = pins.setdefault(column.name.lower(), (view.name, column))
             is_settled = owner == reader and view in registered_views  # No new row may stop a running table.
-            if (
-                pinned.source != column.source
-                and not is_settled
-                and (is_named(column, text) or has_star(reader, query))
-            ):
+            is_conflict = pinned.source != column.source and not is_settled
+            if is_conflict and (is_named(column, text) or has_star(reader, query)):
                 raise RejectError(
                     f"the column {quote_value(column.name)} of wide has {pinned.describe()} in {owner}, but "
                     f"{column.describe()} in {view.name}; give {view.name} stored=True, or let it read from readings"
                 )
+
     columns = apply_pins(snapshot.wide_columns(), [column for _, column in pins.values()], text)
     job_queries = {view.name: view.query for view in views} | {reader: query}
     return select_wide_columns(snapshot, columns, text, job_queries)

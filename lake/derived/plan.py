@@ -174,6 +174,7 @@ class Plan:
             inputs.append(("inherited", None, None, ""))  # In the results of earlier releases, children have no site.
         if uses_series_macros(self.sql):
             inputs.append(("series macros", None, None, str(SERIES_VERSION)))  # The SQL has only their calls.
+
         text = self._list_names()
         types = [
             (name, kind)

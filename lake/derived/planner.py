@@ -22,7 +22,14 @@ from lake.derived.inlining import inline_query, list_scans
 from lake.derived.joins import apply_filter, plan_join
 from lake.derived.lineage import Column, Lineage, Scope
 from lake.derived.local_plans import localize_plan
-from lake.derived.neighbor_rules import Partitioning, apply_partitionings, plan_series, plan_session, plan_window
+from lake.derived.neighbor_rules import (
+    Partitioning,
+    apply_partitionings,
+    find_macro_expression,
+    plan_series,
+    plan_session,
+    plan_window,
+)
 from lake.derived.plan import Plan, Scan, Shift, sum_shifts
 from lake.derived.reshaping_rules import GroupingSets, plan_unpivot, unite_by_name, unite_by_position
 from lake.derived.sources import DEVICES_VIEW, Source, describe_source, find_devices_version
@@ -142,12 +149,14 @@ def _plan_node(node: Node, sources: tuple[Source, ...], *, is_extended: bool = F
     scanned = [by_name[scan["source"]] for scan in list_scans(node)]
     planner = _Planner(by_name, is_extended=is_extended)
     result = planner.plan_query(node)
+
     names = [column.name.lower() for column in result.columns]
     named = [column for column in result.columns if column.name and names.count(column.name.lower()) == 1]
     # A stream or a derived table changes all the time, so it is too expensive as a lookup table.
     changing = {number for number, source in enumerate(scanned) if source.is_stream or source.is_derived}
 
     def rank_time(column: Column) -> tuple[int, int, int]:
+        """Prefer the column that bounds the most changing inputs, then the most inputs, then the narrowest range."""
         reaches = column.lineage.reaches
         width = max(sum_shifts(reach).high - sum_shifts(reach).low for reach in reaches.values())
         return len(changing & {*reaches}), len(reaches), -width
@@ -159,6 +168,7 @@ def _plan_node(node: Node, sources: tuple[Source, ...], *, is_extended: bool = F
         Scan(number, source, time.lineage.reaches.get(number), number in device.lineage.device_scans)
         for number, source in enumerate(scanned)
     )
+
     columns = names
     if result.is_open or planner.may_use_any_column:
         columns = [name for source in sources for name in source.columns]
@@ -251,6 +261,7 @@ class _Planner:
         apply_filter(scope, node["where_clause"])
         self._note_device_tables(scope)
         scope.aliases = {item["alias"].lower(): item for item in node["select_list"] if item["alias"]}
+
         distinct = [modifier.get("distinct_on_targets") or [] for modifier in node["modifiers"]]
         ordering = [modifier.get("orders") for modifier in node["modifiers"]]
         windows = [*_find_expressions([node["select_list"], node["qualify"], distinct, ordering], "WINDOW")]
@@ -263,6 +274,7 @@ class _Planner:
         sets = GroupingSets(node, scope) if len(node["group_sets"]) > 1 else None
         if sets is not None:
             partitionings = [*map(sets.restrict, partitionings)]
+
         result = Scope()
         selects_time = False
         for item in node["select_list"]:
@@ -276,6 +288,7 @@ class _Planner:
                 lineage = apply_partitionings(scope, trace, partitionings)
                 sample = scope.find_sample(expression) if expression and self._is_extended else None
                 result.columns.append(Column(name, lineage, sample=sample, device_tables=scope.get_tables(trace)))
+
         if not selects_time:
             remedy = _choose_time_remedy(node, scope)
         elif sets is not None:
@@ -291,6 +304,7 @@ class _Planner:
             return self._plan_join(table)
         if kind == "EMPTY":
             return Scope()
+
         alias = table["alias"]
         if kind == "BASE_TABLE" and "source" in table:
             scope = self._plan_scan(table["number"], self._sources[table["source"]])
@@ -344,6 +358,7 @@ class _Planner:
         argument = find_macro_argument(call, "rows")
         if argument is None:
             return Scope(is_open=True)
+
         subquery = argument["expression"]["subquery"]
         rows = self.plan_query(subquery["node"])
         if call["function"]["function_name"] in SERIES_COLUMNS:
@@ -352,8 +367,9 @@ class _Planner:
             return Scope(is_open=True)
         if call["function"]["function_name"] == "session":
             return plan_session(call, parse_template("FROM (SELECT 1)")["from_table"] | {"subquery": subquery}, rows)
+
         time = rows.find(["ts"])
-        length = read_interval((find_macro_argument(call, "length") or {}).get("expression"))
+        length = read_interval(find_macro_expression(call, "length"))
         lineage = Lineage()
         if time is not None and length is not None and length.shortest > 0:
             lineage = rows.columns[time].lineage.extend((Shift(0, length.longest - 1, length.longest),))
@@ -408,13 +424,15 @@ def _expand_star(star: Node, scope: Scope) -> list[tuple[str, Node | None]] | No
         return None
     if table and all(column.table != table for column in scope.columns):
         return None
+
     excluded = {name.lower() for name in star["exclude_list"]}
     replaced = {entry["key"].lower(): entry["value"] for entry in star["replace_list"]}
     reference = parse_template("SELECT a")["select_list"][0]
     expanded = []
     for column in scope.columns:
         name = column.name.lower()
-        if name not in excluded and (column.table == table if table else not column.is_hidden):
+        is_selected = column.table == table if table else not column.is_hidden
+        if is_selected and name not in excluded:
             path = [column.table, column.name] if column.table else [column.name]
             # Of a column without bounds, only the type matters.
             expression = column.sample if column.lineage == Lineage() else reference | {"column_names": path}

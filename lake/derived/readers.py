@@ -53,6 +53,7 @@ class Reader:
         progress = self.slots[0]
         if self.entry.kind != "stored" or not progress.columns or progress.error:
             return False
+
         from lake.derived.horizons import find_horizon, find_refusal, read_retentions
         from lake.derived.merging import Merger, plan_stored_table
         from lake.derived.slicing import Slicer
@@ -61,11 +62,13 @@ class Reader:
             plan = plan_stored_table(snapshot, self.entry, progress)
         except RejectError:
             return False
+
         # Only the engine can save the neighbors of later rows, and tell whether a derived input is complete.
         needs_engine = any(scan.neighbors or scan.source.is_derived for scan in plan.scans)
         is_paused = bool(find_refusal(plan, progress, read_retentions(snapshot.progress, plan.tables)))
         if needs_engine or is_paused or progress.definition != plan.fingerprint:
             return False
+
         name = self.entry.name
         changed = Merger(snapshot).find_changed(name, Slicer(snapshot, name, plan, progress), progress)
         return not clip_region(changed, progress.horizon, find_horizon(plan, {table: cutoff}))

@@ -54,22 +54,26 @@ def plan_replacement(
     if not stored or not snapshot.files(table):
         is_new = columns_from_schema(rows.schema, table) != stored
         return Replacement(rows if rows.num_rows or is_new else None)
+
     names = {column.name for column in stored}
     if time is not None and time not in names:  # The rows belong to a definition with other windows.
         return Replacement(rows, _plan_removal(snapshot, table, None))
+
     device = device if device in names else None
     new = Relation(_NEW_ROWS, columns_from_schema(rows.schema, table), None, rows=rows)
     differences = snapshot.query_with([new], _select_differences(table, region, time, device), [table], limits).arrow()
     if not differences.num_rows:
         return Replacement(rows.slice(0, 0) if new.columns != stored else None)
-    if pc.all(pc.equal(differences[_SURPLUS], 1)).as_py():
+    has_only_additions = pc.all(pc.equal(differences[_SURPLUS], 1)).as_py()
+    if has_only_additions:
         return Replacement(differences.select(rows.column_names))
+
+    # Removing rows is the expensive case, so it is limited to the part of the region that differs.
     differing = intersect_regions(region, find_row_region(differences, time, device))
     sql = f"FROM {quote_identifier(_NEW_ROWS)} WHERE {region_condition(differing, time, device)}"
     conditions = [span_condition(span, time, device) for span in differing]
-    return Replacement(
-        snapshot.query_with([new], sql, [table], limits).arrow(), _plan_removal(snapshot, table, conditions)
-    )
+    new_rows = snapshot.query_with([new], sql, [table], limits).arrow()
+    return Replacement(new_rows, _plan_removal(snapshot, table, conditions))
 
 
 def _select_differences(table: str, region: Region, time: str | None, device: str | None) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -19,7 +20,9 @@ def unite_by_position(parts: Sequence[Scope]) -> Scope:
     """Return the columns of UNION, EXCEPT or INTERSECT."""
     if any(part.is_open or len(part.columns) != len(parts[0].columns) for part in parts):
         return Scope(is_open=True)
-    return Scope([_unite_columns(columns) for columns in zip(*(part.columns for part in parts), strict=True)])
+
+    columns_by_position = zip(*(part.columns for part in parts), strict=True)
+    return Scope([_unite_columns(columns) for columns in columns_by_position])
 
 
 def unite_by_name(parts: Sequence[Scope]) -> Scope:
@@ -56,9 +59,11 @@ class GroupingSets:
         items = select["select_list"]
         if scope.is_open or any(item["class"] == "STAR" for item in items):
             return  # The expression behind an alias or a position is not known.
+
         for index, key in enumerate(select["group_expressions"]):
             position = read_count(key) or 0
-            if trace := scope.trace(items[position - 1] if 0 < position <= len(items) else key):
+            expression = items[position - 1] if 0 < position <= len(items) else key  # As in GROUP BY 1.
+            if trace := scope.trace(expression):
                 is_in_every_set = all(index in members for members in select["group_sets"])
                 self._is_in_every_set.setdefault(trace.levels[0], True)
                 self._is_in_every_set[trace.levels[0]] &= is_in_every_set
@@ -66,7 +71,10 @@ class GroupingSets:
     def keeps(self, trace: Trace | None) -> bool:
         """Return True if an expression has its value in every set. DuckDB computes it from its outermost key."""
         levels = () if trace is None else trace.levels
-        return next((self._is_in_every_set[level] for level in levels if level in self._is_in_every_set), False)
+        for level in levels:
+            if level in self._is_in_every_set:
+                return self._is_in_every_set[level]
+        return False
 
     def restrict(self, partitioning: Partitioning) -> Partitioning:
         """Return what still bounds a window over the rows of all sets. Their neighbors are not rows of the input."""
@@ -81,15 +89,25 @@ def plan_unpivot(unpivot: Node, source: Scope) -> Scope:
     entries = [entry for pivot in unpivot["pivots"] for entry in pivot["entries"]]
     if not all(entry["star_expr"] for entry in entries):
         return Scope(is_open=True)
-    added = [name for item in (*unpivot["pivots"], unpivot) for name in item["unpivot_names"]]
-    nodes = [*walk_syntax_tree(entries)]
-    visible = [column for column in source.columns if not column.is_hidden]
-    copied = [column for column in visible if not any(_may_select(node, column.name) for node in nodes)]
-    names = [name.lower() for name in (*(column.name for column in copied), *added)]
+
+    copied = _list_copied_columns(source, entries)
+    added: list[Column] = []
+    for clause in (*unpivot["pivots"], unpivot):
+        added += map(Column, clause["unpivot_names"])
+
     # DuckDB renames columns of the same name, and `_may_select()` is exact only for plain entries.
-    unique = [column for column in copied if names.count(column.name.lower()) == 1]
-    is_exact = len({*names}) == len(names) and all(_is_plain(entry["star_expr"]) for entry in entries)
-    return Scope([*unique, *map(Column, added)], source.is_open or not is_exact)
+    name_counts = Counter(column.name.lower() for column in copied + added)
+    unique = [column for column in copied if name_counts[column.name.lower()] == 1]
+    has_unique_names = len(name_counts) == name_counts.total()
+    is_exact = has_unique_names and all(_is_plain(entry["star_expr"]) for entry in entries)
+    return Scope(unique + added, source.is_open or not is_exact)
+
+
+def _list_copied_columns(source: Scope, entries: list[Node]) -> list[Column]:
+    """Return the visible columns that no entry in the list of UNPIVOT can turn into rows."""
+    nodes = list(walk_syntax_tree(entries))
+    visible = [column for column in source.columns if not column.is_hidden]
+    return [column for column in visible if not any(_may_select(node, column.name) for node in nodes)]
 
 
 def _is_plain(entry: Node) -> bool:

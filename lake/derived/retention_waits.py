@@ -46,6 +46,7 @@ def limit_cutoff(snapshot: InternalSnapshot, table: str, age_s: int, now_us: int
     store = snapshot.progress
     cutoff = now_us - age_s * 1_000_000
     patience_us = _find_patience_us(age_s)
+
     limit = CutoffLimit(cutoff)
     for reader in list_readers(snapshot):
         keep_from = reader.find_keep_from(table) if reader.needs_table(snapshot, table) else cutoff
@@ -61,6 +62,7 @@ def limit_cutoff(snapshot: InternalSnapshot, table: str, age_s: int, now_us: int
                 keep_from = max(keep_from, cutoff - patience_us)
             else:
                 limit.is_waiting = True
+
         if wait != stored:
             limit.updates.append(store.update_wait(reader.entry.name, table, wait))
         limit.cutoff = min(limit.cutoff, keep_from)
@@ -89,6 +91,7 @@ def describe_waits(snapshot: InternalSnapshot, entry: CatalogEntry, now_us: int)
         age_s = store.read_retention(table).age_s
         if age_s is None or Reader.read(snapshot, entry).find_keep_from(table) >= wait.cutoff:
             continue
+
         reader = f"table {entry.name} of job {entry.job_name}"
         deadline = format_time(wait.deadline_us)
         if wait.is_over:
@@ -101,6 +104,7 @@ def describe_waits(snapshot: InternalSnapshot, entry: CatalogEntry, now_us: int)
                 f"retention of {table} waits for {reader} to read the expired rows; unless the job advances, they are "
                 f"deleted from {deadline} on"
             )
+
         is_stalled = wait.deadline_us - now_us < _WARNING_SHARE * _find_patience_us(age_s)
         notices.append(
             Notice(

@@ -108,14 +108,12 @@ class Slicer:
     def find_affected(self, find_changes: Callable[[str], Region]) -> Region:
         """Return the results that can differ after the changes that `find_changes` returns for each table."""
         changes = {table: find_changes(table) for table in self.plan.tables}
-        return merge_spans(
-            self._map_change(scan, span)
-            for scan in self.plan.scans
-            for span in merge_spans(
-                (span for table in scan.source.tables for span in changes[table]),
-                _SEARCHED_SPANS_MAX if scan.neighbors else SPANS_MAX,
-            )
-        )
+        affected: list[Span] = []
+        for scan in self.plan.scans:
+            changed_spans = (span for table in scan.source.tables for span in changes[table])
+            spans_max = _SEARCHED_SPANS_MAX if scan.neighbors else SPANS_MAX
+            affected += [self._map_change(scan, span) for span in merge_spans(changed_spans, spans_max)]
+        return merge_spans(affected)
 
     def find_needed(self, region: Region) -> dict[str, Region]:
         """Return the rows of each source that the results in `region` depend on."""
@@ -183,6 +181,7 @@ class Slicer:
             for step in scan.neighbors
             if scan.source.name == source.name
         )
+
         same = f"last_rows.time = input.{quote_identifier(source.time or '')}"
         if source.device is not None:
             same += (
@@ -215,6 +214,8 @@ class Slicer:
             return Span(BEFORE_ALL, AFTER_ALL, span.devices)
         if any(step.before or step.gap is not None for step in scan.neighbors) and self._is_among_latest(span):
             span = Span(span.start, AFTER_ALL, span.devices)
+
+        # A reach leads from a result to its input, so a change follows it backwards.
         change = span
         for step in reversed(scan.reach):
             if isinstance(step, Shift):

@@ -102,10 +102,12 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
         if source.is_stream and _replaces_dropped_stream(snapshot, table):
             return replace(source, select=f"FROM {quote_identifier(name)}", is_stream=False)
         return source
+
     if name == WIDE:
         if reader is None:
             return describe_wide(select_wide_columns(snapshot, snapshot.wide_columns(), query, {}))
         return describe_wide(list_reader_columns(snapshot, reader, query))
+
     if name == DEVICES_VIEW:
         labels = ("label",) if get_labels(snapshot.stored_columns(DEVICES)) else ()
         # The view also has a row for each device that has readings but no entry in the registry.
@@ -114,6 +116,7 @@ def describe_source(snapshot: InternalSnapshot, name: str, reader: str | None = 
         registered = snapshot.distinct_values(DEVICES, "device") if DEVICES in snapshot.tables else ()
         children = tuple(sorted(filter(get_gateway, {*snapshot.devices(), *registered})))
         return Source(name, columns, "FROM devices", (DEVICES,), device="device", version=version, children=children)
+
     if name == LIMITS:
         return Source(name, tuple(limits_schema().names), f"FROM {LIMITS}", (LIMITS,), device="device")
     return describe_missing(name)
@@ -158,7 +161,15 @@ def describe_table(
     select += f" WHERE {HAS_TIME}" if is_stream else ""
     is_stream = is_stream or table in BUILTIN_TABLES
     return Source(
-        name, names, select, (table,), time, device, is_stream, is_derived, types=tuple(map(types.__getitem__, names))
+        name,
+        names,
+        select,
+        (table,),
+        time,
+        device,
+        is_stream,
+        is_derived,
+        types=tuple(types[column] for column in names),
     )
 
 

@@ -123,11 +123,13 @@ def read_stored_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> Table
         plan = plan_stored_table(snapshot, entry, stored)
     except RejectError as error:
         return TableStatus("none", "the last refresh", progress, is_behind=True, problem=str(error))
+
     retentions = read_retentions(snapshot.progress, plan.tables)
     if not progress.definition and not progress.columns:  # Queries get its results before its first refresh.
         progress = replace(progress, excluded_before=find_lost_horizon(plan, retentions))
     refusal = find_refusal(plan, stored, retentions)
     problem = f"paused: {refusal}" if refusal else progress.error
+
     is_behind = bool(progress.definition != plan.fingerprint or progress.invalid or progress.failed) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables
     )

@@ -97,10 +97,12 @@ class StoredTable:
         look = snapshot.transaction, snapshot.uncommitted_file_names, started_s // INTERVAL_S
         if started_s < self._due_s or look == self._last_look:
             return False
+
         refresh = _Refresh(self._context, snapshot, self._entry)
         refresh.compute(self._cuts)
         is_committed = refresh.commit()
         self._last_look = look
+
         is_catching_up = bool(refresh.progress.invalid) and not refresh.has_failed
         if refresh.has_queried and not is_catching_up:
             is_costly = refresh.progress.error or not refresh.is_merged_on_read
@@ -180,6 +182,7 @@ class _Refresh:
         if self.progress.definition != plan.fingerprint:
             self._start_definition(plan, retentions)
             cuts.clear()
+
         provisional = self._collect_changes(plan)
         if (lost := find_lost_horizon(plan, retentions)) > self.progress.horizon:
             self._skip_expired(plan, retentions, lost)
@@ -191,6 +194,8 @@ class _Refresh:
         if self._replacement or not self.progress.failed:  # A query that has never worked pins no column.
             self.progress = replace(self.progress, readings=plan.readings)
         self.progress = replace(self.progress, provisional=clip_region(provisional, self.progress.horizon))
+
+        # Retention waits for the horizon, which may pass the next cutoff only when the results before it are finished.
         now_us = self._context.read_trusted_time()
         cutoffs = {table: find_next_cutoff(item.age_s, now_us) for table, item in retentions.items() if item.age_s}
         horizon = find_horizon(plan, cutoffs)
@@ -284,15 +289,16 @@ class _Refresh:
         progress = self.progress
         slicer = self._slice(plan)
         changes = {table: snapshot.journal.find_changes(table, progress.processed) for table in plan.tables}
-        committed = slicer.find_affected(changes.__getitem__)
+        committed = slicer.find_affected(lambda table: changes[table])
         provisional = slicer.find_affected(lambda table: find_uncommitted_region(snapshot, table))
         invalid = merge_spans((*progress.invalid, *progress.provisional, *committed, *provisional))
-        too_late = [
-            span
-            for table, region in changes.items()
-            for span in clip_region(region, end=progress.keep_from.get(table, BEFORE_ALL))
-            if span.start > BEFORE_ALL
-        ]
+
+        # Changes to the input of frozen results cannot be applied, so they are recorded for the status.
+        too_late: list[Span] = []
+        for table, region in changes.items():
+            expired = clip_region(region, end=progress.keep_from.get(table, BEFORE_ALL))
+            too_late += [span for span in expired if span.start > BEFORE_ALL]
+
         self.has_queried = bool(committed or provisional)
         self.progress = replace(
             progress,
@@ -313,6 +319,7 @@ class _Refresh:
         if not progress.columns and not self._snapshot.progress.is_overtaken(self._entry.name):
             lost = ()  # A new table starts with the first window that retention has not touched.
             self.progress = replace(progress, excluded_before=horizon)
+
         self._move_horizon(self._slice(plan), retentions, horizon)
         self.progress = replace(
             self.progress,
@@ -345,6 +352,7 @@ class _Refresh:
         # Registration cannot foresee every change of the columns, such as one of an input that did not exist yet.
         if refusal := explain_hidden_columns(self._snapshot, table, plan.time, progress, names):
             raise RejectError(f"paused: {refusal}")
+
         invalid = _subtract_times(progress.invalid, progress.failed)
         if not cuts and not plan.full_refresh_reason:
             cuts += evaluation.find_cuts(slicer, invalid, evaluation.ROWS_MAX)
@@ -352,11 +360,13 @@ class _Refresh:
         deadline_s = context.clock.monotonic_s() + (context.limits.timeout_s or INTERVAL_S)
         parts = [clip_region(invalid, cut), *((span,) for span in progress.failed)]
         result = evaluation.evaluate_parts(slicer, columns, parts, lambda: context.clock.monotonic_s() < deadline_s)
+
         if result.rows:
             rows = self._conform(pa.concat_tables(result.rows))
             done = tuple(sorted(result.done, key=lambda span: span.start))
             axes = plan.time, plan.device
             self._replacement = plan_replacement(self._snapshot, table, rows, done, axes, context.limits)
+
         failed = clip_region(merge_spans(Span(span.start, span.end) for span in result.failed), progress.horizon)
         self.progress = replace(
             progress,

@@ -106,10 +106,12 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
             return None
         margin = CLOCK_CHANGE_MARGIN_US if _IS_LOCAL in node else 0
         return node["child"], Shift(-margin, margin)
+
     if node["class"] != "FUNCTION" or len(node["arguments"]) < 2:
         return None
     name = node["function_name"]
     first, second, *rest = get_arguments(node)
+
     if name == "time_bucket":
         shift = shift_of_bucket(read_interval(first), rest)
         return None if shift is None else (second, shift)
@@ -120,8 +122,10 @@ def unwrap_time(node: Node) -> tuple[Node, Shift] | None:
             window = shift.window if shift.window == HOUR_US else 0
             shift = Shift(-HOUR_US, shift.high + HOUR_US, window)
         return None if shift is None else (second, shift)
+
     if name == "timezone" and read_text(first):
         return second, Shift(-ZONE_MARGIN_US, ZONE_MARGIN_US)
+    # The shift leads from the result back to the argument, so its sign is the opposite of the operator's.
     if name == "-" and (interval := read_interval(second)):
         return first, Shift(interval.shortest, interval.longest)
     if name == "+":
