@@ -50,7 +50,12 @@ log = logging.getLogger("edgewater.controller")
 
 
 class _RefusedError(Exception):
-    """The API refuses a request. The arguments are the HTTP status and the reason."""
+    """The API refuses a request."""
+
+    def __init__(self, status: HTTPStatus, reason: str) -> None:
+        super().__init__(status, reason)
+        self.status = status
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +106,7 @@ class ControllerApp:
         self._fleet = fleet
         self._watcher = watcher
         self._fetch_log = fetch_log
+
         self._console_routes: dict[str, Callable[[_Request], Awaitable[object]]] = {
             "GET deployments": self._list_deployments,
             "GET deployments/*": self._get_deployment,
@@ -131,8 +137,8 @@ class ControllerApp:
             status = HTTPStatus.OK
             result = await self._dispatch(scope, receive)
         except _RefusedError as refusal:
-            status = refusal.args[0]
-            result = ErrorResponse(refusal.args[1])
+            status = refusal.status
+            result = ErrorResponse(refusal.reason)
         except RejectError as error:
             status = HTTPStatus.BAD_REQUEST
             result = ErrorResponse(str(error))
@@ -147,6 +153,7 @@ class ControllerApp:
             log.exception("%s %s failed", scope["method"], quote_value(scope["path"]))
             status = HTTPStatus.INTERNAL_SERVER_ERROR
             result = ErrorResponse("the controller failed; its log says why")
+
         body = result if isinstance(result, bytes) else msgspec.json.encode(result)
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
         await send({"type": "http.response.start", "status": int(status), "headers": headers})
@@ -160,17 +167,19 @@ class ControllerApp:
         # Any web page can make a browser present its client certificate.
         if any(name in (b"origin", b"sec-fetch-site") for name, _ in scope["headers"]):
             raise _RefusedError(HTTPStatus.FORBIDDEN, "web pages may not use the controller")
-        match = _ROUTE.fullmatch(scope["path"])
-        route = ""
-        if match:
-            placeholder = "/*" if match[2] else ""
-            route = f"{scope['method']} {match[1]}{placeholder}{match[3] or ''}"
-        if match is None or route not in self._user_routes:
+
+        route = item = ""
+        if match := _ROUTE.fullmatch(scope["path"]):
+            collection, item, action = match.groups(default="")
+            placeholder = "/*" if item else ""
+            route = f"{scope['method']} {collection}{placeholder}{action}"
+        if route not in self._user_routes:
             raise _RefusedError(HTTPStatus.NOT_FOUND, f"the controller has no route {quote_value(scope['path'])}")
         if not is_user(caller) and route not in self._console_routes:
             raise _RefusedError(HTTPStatus.FORBIDDEN, "the console may only read, pause and undo the last rollout")
+
         query = parse_qs(scope["query_string"].decode("latin-1"), keep_blank_values=True)
-        return await self._user_routes[route](_Request(caller, match[2] or "", query, receive))
+        return await self._user_routes[route](_Request(caller, item, query, receive))
 
     async def _get_fleet(self, age_max_s: float = float("inf")) -> Fleet:
         """Return the fleet with the present registry, so that a command sees the `devices set` just before it."""

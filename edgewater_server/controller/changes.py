@@ -8,7 +8,7 @@ Limits: a deployment has at most ACTIVE_MAX active rollouts.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -50,26 +50,29 @@ def deploy(fleet: Fleet, name: str, user: str, request: DeployRequest) -> Change
         raise RejectError(f"the deployment {AGENT_DEPLOYMENT} takes bundles of the agent, and no other one does")
     if request.is_agent and request.now:
         raise RejectError("an agent is always tried in stages; leave out --now, or shorten --trial")
+
     try:
         release = fleet.store.files.check_release(check_digest(request.release))
     except RejectError:
         if not request.dry_run:
             raise
-        release = Blob(request.release, 0)
+        release = Blob(request.release, 0)  # A dry run does not need the files to be uploaded.
+
     head = _get_head_spec(fleet, name)
     to = None if request.to is None else parse_targets(fleet, name, request.to)
     if to is None and not head.releases:
         raise RejectError(f"{name} has no targets yet; name them with --to: all, device names, or site=NAME")
     _make_room(fleet, name, request)
+
     number = fleet.choose_number(name)
-    edit = (
-        head.create_edit_for_present_targets(release, number)
-        if to is None
-        else Spec().with_release(to, release, number)
-    )
+    if to is None:
+        edit = head.create_edit_for_present_targets(release, number)
+    else:
+        edit = Spec().with_release(to, release, number)
     if request.overwrite:
         edit = edit.overwriting(number)
     _check_limits(fleet, name, head.merge(edit))
+
     change = f"version {release_version(release.digest)}" + ("" if to is None else f" to {to}")
     return _revise(fleet, _draft(fleet, name, user, change, edit, request), to, dry_run=request.dry_run)
 
@@ -80,6 +83,7 @@ def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> Cha
         raise RejectError(f"{name} is the agent itself, which takes no values; its settings are in agent.toml")
     to = parse_targets(fleet, name, request.to)
     _check_values(request.values | request.secrets)
+
     head = _get_head_spec(fleet, name)
     _make_room(fleet, name, request)
     number = fleet.choose_number(name)
@@ -87,6 +91,7 @@ def configure(fleet: Fleet, name: str, user: str, request: ConfigRequest) -> Cha
     edit = edit.with_values(to, request.secrets, number, secret=True)
     spec = head.merge(edit)
     _check_limits(fleet, name, spec)
+
     parts = [f"{key}={msgspec.json.encode(value).decode()}" for key, value in request.values.items()]
     parts += [f"secret {key}" for key in request.secrets] + [f"unset {key}" for key in request.unset]
     if not parts:
@@ -102,10 +107,12 @@ def _find_misspellings(fleet: Fleet, name: str, spec: Spec, request: ConfigReque
         deployed = sorted(other for other, deployment in fleet.deployments.items() if deployment.head_spec.releases)
         text = f"there is no deployment {quote_value(name)} yet, so this has no effect until {name}.py is deployed"
         return [text + _suggest(name, deployed, "there are")]
+
     try:
         manifests = [decode_manifest(fleet.store.files.read_manifest(release.digest)) for release in spec.releases]
     except RejectError as error:
         return [str(error)]
+
     # Secrets usually have no default, so their keys are not checked.
     known = sorted({key for manifest in manifests for key in manifest.config})
     return [
@@ -143,13 +150,13 @@ def roll_back(fleet: Fleet, name: str, user: str, request: RollbackRequest) -> C
         change = f"rollback to revision {request.revision}"
     for release in spec.releases:
         fleet.store.files.check_release(release.digest)
+
     revision = replace(_draft(fleet, name, user, change, Spec(), _NOW), spec=spec, is_rollback=True)
     ended = [_mark_undone(old, f"undone by {user}", fleet.get_now()) for old in undone]
-    devices = {
-        entry.device: entry
-        for among in (spec, deployment.head_spec)
-        for entry in list_targets(fleet, name, None, among)
-    }
+    # The result names the devices that lose the deployment as well as those that have it afterwards.
+    targets = list_targets(fleet, name, None, spec) + list_targets(fleet, name, None, deployment.head_spec)
+    devices = {target.device: target for target in targets}
+
     fleet.commit(name, [*ended, revision])
     return ChangeResult(revision=number, changed=True, devices=[devices[key] for key in sorted(devices)])
 
@@ -161,7 +168,13 @@ def _require_spec(name: str, number: int, revision: Revision | None) -> Spec:
     return revision.spec
 
 
-def _undo_last_change(deployment: Deployment, number: int) -> tuple[list[Revision], Spec, str]:
+class _Undo(NamedTuple):
+    ended: list[Revision]
+    spec: Spec
+    change: str
+
+
+def _undo_last_change(deployment: Deployment, number: int) -> _Undo:
     """Return the revisions that end, the spec without their change, and a line for the history."""
     last = deployment.last_asked
     name = deployment.name
@@ -174,24 +187,29 @@ def _undo_last_change(deployment: Deployment, number: int) -> tuple[list[Revisio
         last = deployment.active[-1]
         complete = deployment.complete
         change = f"rollback to revision {complete.number}" if complete else f"rollback of revision {last.number}"
-        return [last], deployment.complete_spec, change
+        return _Undo(ended=[last], spec=deployment.complete_spec, change=change)
+
     completions = deployment.completions
     place = next(place for place, entry in enumerate(completions) if last.number in (entry.number, entry.concludes))
     if len(completions) == 1 and not deployment.active:
         raise RejectError(
             f"{name} has no earlier revision; to remove it, run: edgewater deployments remove {name} --from all"
         )
+
     previous = completions[place - 1] if place else None
     earlier = Spec() if previous is None else _require_spec(name, previous.number, previous)
     # Older changes may have become complete since, and they stay.
     later = completions[place + 1 :]
     for conclusion in later:
         earlier = earlier.merge(conclusion.edit or Spec())
-    change = (
-        f"rollback to revision {previous.number}" if previous and not later else f"rollback of revision {last.number}"
-    )
-    undone = {last.number: last, completions[place].number: completions[place]}
-    return list(undone.values()), deployment.complete_spec.restored_from(earlier, number), change
+    spec = deployment.complete_spec.restored_from(earlier, number)
+
+    if previous and not later:
+        change = f"rollback to revision {previous.number}"
+    else:
+        change = f"rollback of revision {last.number}"
+    undone = {last.number: last, completions[place].number: completions[place]}  # These can be the same revision.
+    return _Undo(ended=list(undone.values()), spec=spec, change=change)
 
 
 def _mark_undone(revision: Revision, reason: str, now: float) -> Revision:
@@ -278,6 +296,7 @@ def _revise(
     name = revision.deployment
     edit = revision.edit or Spec()
     devices = list_targets(fleet, name, to, _get_head_spec(fleet, name).merge(edit) if among is None else among)
+
     changed = [revision]
     if (deployment := fleet.deployments.get(name)) is not None:
         replaced = [old for old in deployment.active if old.number not in edit.merge(old.edit or Spec()).origins]
@@ -287,6 +306,7 @@ def _revise(
             rollout = old.rollout.copy()
             rollout.supersede(revision.number, fleet.get_now())
             changed.insert(0, replace(old, rollout=rollout))
+
     if not dry_run:
         fleet.commit(name, changed)
     return ChangeResult(revision=revision.number, changed=True, devices=devices)
@@ -300,6 +320,7 @@ def _find_repeated(
     edit = revision.edit or Spec()
     if deployment.head_spec.merge(edit).encode() != deployment.head_spec.encode():
         return None
+
     if replaced:
         is_same = len(replaced) == 1 and (replaced[0].edit or Spec()).encode() == edit.encode()
         return replaced[0] if is_same and replaced[0].rollout.trial == revision.rollout.trial else None
@@ -307,6 +328,8 @@ def _find_repeated(
         return None
     if deployment.last_asked.rollout.state == "rolled back":
         return None  # The operator goes back on purpose, and the history and `status` should show that.
+
+    # The rules are the same, but repeating them is how an operator reaches a device that failed or was left alone.
     index = SpecIndex(revision.spec)
     registry = fleet.require_registry()
     for device in fleet.devices.by_name.values():

@@ -79,6 +79,7 @@ def find_controller(directory: Path, url: str = "", identity: Path | None = None
                 "elsewhere with EDGEWATER_CONTROLLER__URL"
             )
         return ControllerClient(url, identity or directory / IDENTITIES / "local")
+
     identity = identity or get_login_folder()
     if not url and (identity / CONTROLLER_URL).is_file():
         url = (identity / CONTROLLER_URL).read_text("utf-8", "replace").strip()
@@ -220,6 +221,7 @@ class ControllerClient:
             )
         except http.client.InvalidURL:
             raise StopError(f"{quote_value(self.url)} is not a controller's address; use HOST:PORT") from None
+
         try:
             connection.request(method, "/v1" + path, body, {"Content-Length": str(size)})
             with connection.getresponse() as response:
@@ -231,6 +233,7 @@ class ControllerClient:
             raise RetryError(f"the controller {redact_url(self.url)} cannot be reached: {_explain(error)}") from None
         finally:
             connection.close()
+
         if status == HTTPStatus.OK:
             return content
         message = escape_text(self._decode(content, ErrorResponse).error)

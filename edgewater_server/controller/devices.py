@@ -97,6 +97,7 @@ class DeviceTable:
                     "the number of devices with deployments", len(self.by_name) + 1, self.devices_max, advice
                 )
             device = self.by_name[name] = Device(name, report, now_at, online=True)
+
         device.report = report
         device.broker = broker
         device.online = not report.stopping
@@ -104,8 +105,12 @@ class DeviceTable:
         device.seen_at = now_at
         device.seen_s = now_s
         device.ask_at_s = now_s + report.send_interval_s + self.offline_after_s / 2
+
         self._awaited.discard(name)
-        (self.changed if is_news else self.seen).add(name)
+        if is_news:
+            self.changed.add(name)
+        else:
+            self.seen.add(name)
         return is_news
 
     def forget(self, name: str) -> None:

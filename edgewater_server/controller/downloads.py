@@ -59,6 +59,7 @@ class Downloads:
             return ChunkRefusal(
                 request.digest, _REFUSED_RETRY_S, f"the controller cannot read a file: {error.strerror}"
             )
+
         self.sent_bytes += len(data)
         return Chunk(request.digest, request.offset, data)
 

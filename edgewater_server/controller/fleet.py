@@ -45,11 +45,13 @@ class Fleet:
         self.store = store
         self.signer = signer
         self.clock = clock
+
         by_name = defaultdict[str, list[Revision]](list)
         for revision in store.load_revisions():
             by_name[revision.deployment].append(revision)
         self._restored_at = store.load_restored_at()
         self.deployments = {name: self._create_deployment(name, revisions) for name, revisions in by_name.items()}
+
         self.devices = DeviceTable(offline_after_s, devices_max)
         for stored in store.load_devices():
             self.devices.by_name[stored.name] = Device(*astuple(stored))
@@ -58,6 +60,7 @@ class Fleet:
         self.generation = 0
         """Counts the changes that may affect the plan of any device."""
         self._plans: dict[str, DevicePlan] = {}
+
         for name, deployment in list(self.deployments.items()):
             if migrated := deployment.list_with_derived_edits():
                 self.commit(name, migrated)
@@ -87,6 +90,7 @@ class Fleet:
         is_first_since_restore = self._restored_at is not None and (known is None or known.is_from_backup)
         backed_up_id = "" if known is None else known.report.state_id
         is_news = self.devices.record(name, report, broker, self.get_now(), self.clock.monotonic_s())
+
         device = self.devices.by_name[name]
         before = (device.is_from_backup, device.ahead)
         device.is_from_backup = False
@@ -97,6 +101,7 @@ class Fleet:
         self.discard_plan(name)
         if self.registry is not None:
             device.ahead = frozenset(ahead for ahead in device.ahead if not self._has_caught_up(device, ahead))
+
         if before != (device.is_from_backup, device.ahead):
             self.devices.changed.add(name)
         return is_news
@@ -167,14 +172,18 @@ class Fleet:
         if expired := deployment.list_expired():
             updates |= {revision.number: revision for revision in expired}
             deployment = self._create_deployment(name, (before | updates).values())
+
         self.store.save_revisions(updates.values())
         self.deployments[name] = deployment
+
         for number, revision in updates.items():
             if number not in before:
                 log.info("%s revision %d by %s: %s", name, number, revision.user, revision.change)
             elif (rollout := revision.rollout).state != before[number].rollout.state:
                 log.info("%s revision %d is %s", name, number, ": ".join(filter(None, (rollout.state, rollout.reason))))
-        if _summarize(updates) != _summarize({number: before[number] for number in updates if number in before}):
+
+        replaced = {number: before[number] for number in updates if number in before}
+        if _summarize(updates) != _summarize(replaced):
             self._discard_plans()
 
     def advance_rollouts(self, generator: random.Random) -> None:
@@ -212,11 +221,11 @@ class Fleet:
         get_values = self.require_registry().get_values
         for group in (selector for selector in selectors if not selector.devices):
             matching.update(name for name in devices if group.matches(name, get_values(name)))
-        changed = {
-            name: progress
-            for name in sorted(matching)
-            if (progress := self._find_progress(revision, devices[name])) is not None
-        }
+
+        changed: dict[str, DeviceProgress] = {}
+        for name in sorted(matching):
+            if (progress := self._find_progress(revision, devices[name])) is not None:
+                changed[name] = progress
         for stage in revision.rollout.stages:
             for name, reason in self.dead_letters.get_reasons(stage.started_at).items():
                 if name in stage.members and name in changed:
@@ -238,6 +247,7 @@ class Fleet:
             # A later revision may hide this one on the device. It can still be rolled back, so this one must wait.
             is_hidden = others and is_changed_by_rollout(deployment, revision, [], device, values)
             return DeviceProgress(False, busy_with=others[-1].number) if is_hidden else None
+
         unproven = [
             other
             for other in others
@@ -250,10 +260,12 @@ class Fleet:
                 return DeviceProgress(device.online)
             can_judge = report.current_revision > 0 or not deployment.get_index_with([]).resolve(device.name, values)
             return DeviceProgress(device.online, replace(report, revision=revision.number), can_judge=can_judge)
+
         # A device tries one revision at a time, so that its verdict has one cause. But a later one may be the fix for a
         # device that is stuck, and then takes the blame for a failure.
         for other in unproven:
-            if not (device.name in other.rollout.stuck and other.number < revision.number):
+            may_fix_other = device.name in other.rollout.stuck and other.number < revision.number
+            if not may_fix_other:
                 is_trying = device.online and not other.rollout.get_outcome(device.name)
                 return DeviceProgress(is_trying, busy_with=other.number)
         return DeviceProgress(device.online)

@@ -30,6 +30,11 @@ class _Condition(NamedTuple):
     kind: str
     text: str
 
+    @property
+    def key(self) -> tuple[str, int, str]:
+        """What identifies the condition. Its text can change while it lasts, which must not raise another alert."""
+        return self.deployment, self.revision, self.kind
+
 
 class DeploymentHealth:
     """The fields `deployment_problems`, `alarms` and `alarm_count` of the status file.
@@ -54,7 +59,7 @@ class DeploymentHealth:
 
     def update(self, fleet: Fleet) -> None:
         """Look at all deployments. This takes time in proportion to the number of devices."""
-        alerted = {condition[:3] for condition in self._conditions}
+        alerted = {condition.key for condition in self._conditions}
         self._failed = {
             name: _list_failed(fleet, deployment, self._failed.get(name, []))
             for name, deployment in fleet.deployments.items()
@@ -64,8 +69,9 @@ class DeploymentHealth:
             for deployment in fleet.deployments.values()
             for condition in _find_conditions(fleet, deployment, self._failed[deployment.name])
         ]
+
         for condition in self._conditions:
-            if condition[:3] not in alerted:
+            if condition.key not in alerted:
                 self._alerts.record(f"deployment {condition.deployment} {condition.text}", fleet.get_now())
 
     def get_status_fields(self) -> dict[str, Any]:
@@ -102,13 +108,14 @@ def _find_conditions(fleet: Fleet, deployment: Deployment, rows: list[DeviceDepl
             yield _Condition(
                 name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
             )
+
     # A device that is part of a pause is not named twice.
     stuck = {device for revision in deployment.active for device in revision.rollout.stuck}
     failed = [row for row in rows if row.device not in stuck]
     if failed:
         first = f"{failed[0].device} ({failed[0].state}): {failed[0].detail}"
         others = ", ".join(f"{row.device} ({row.state})" for row in failed[1:_NAMED_MAX])
-        text = f"is not up to date on {count_of(len(failed), 'device')}: {first}" + (
-            f"; also {others}" if others else ""
-        )
+        text = f"is not up to date on {count_of(len(failed), 'device')}: {first}"
+        if others:
+            text += f"; also {others}"
         yield _Condition(name, max(row.desired or 0 for row in failed), "devices", text)

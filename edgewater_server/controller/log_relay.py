@@ -27,12 +27,14 @@ def fetch_device_log(gateway: str, identity: Path, device: str, after: str) -> A
         raise RejectError("this controller knows no gateway, so it cannot fetch logs; start it with --gateway URL")
     if not _LINE_ID.fullmatch(after):
         raise RejectError(f"{quote_value(after)} is not the id of a log line")
+
     path = f"/d/{check_device(device)}/f/@logs?{after}"
     try:
         with contextlib.closing(create_connection(gateway, identity, _TIMEOUT_S, "--identity")) as connection:
             connection.request("GET", path)
             with connection.getresponse() as response:
                 document = json.load(response)
+
         if response.status != http.HTTPStatus.OK:
             reason = str(document["error"])
             if response.status == http.HTTPStatus.FORBIDDEN and CONTROLLER_SERVICE in reason:

@@ -80,7 +80,10 @@ def plan_device(
     left_alone: dict[str, str] = {}
     installed = {report.name for report in device.report.deployments}
     config_bytes = 0
-    for name, deployment in sorted(deployments.items(), key=lambda item: (item[0] not in installed, item[0])):
+
+    # Installed deployments come first, so that a new one cannot take their share of the device's limits.
+    for name in sorted(deployments, key=lambda name: (name not in installed, name)):
+        deployment = deployments[name]
         if not device.accepts(name):
             continue
         started = deployment.list_started(device.name)
@@ -93,6 +96,7 @@ def plan_device(
         assignments[name] = assignment
         if (content := assignment.content) is None:
             continue
+
         if name not in installed and len(installed) >= DEPLOYMENTS_MAX:
             withheld[name] = f"the device has {DEPLOYMENTS_MAX} deployments already; remove one"
         elif (total_bytes := config_bytes + content.count_config_bytes()) > CONFIG_BYTES_MAX:
@@ -102,6 +106,7 @@ def plan_device(
         else:
             installed.add(name)
             config_bytes = total_bytes
+
     sent = {name: assignment for name, assignment in assignments.items() if name not in withheld}
     return DevicePlan(assignments, withheld, _identify(sent, device.report.certificate, key), left_alone)
 
@@ -114,6 +119,7 @@ def _assign(
     report = device.get_deployment(deployment.name)
     if revision is None or rule is None or (content := index.resolve(device.name, values)) is None:
         return None if report is None else Assignment(deployment.newest.number, None)
+
     untried = next((item for item in started if item.rollout.get_outcome(device.name) != "passed"), None)
     trial = _choose_trial(deployment, revision, untried, rule, report)
     attempt = combine_attempts(revision, started)
@@ -124,6 +130,7 @@ def _assign(
                 trial = deployment.revisions[number].rollout.trial
     if report is None or report.state not in (FAILED, INCONCLUSIVE) or deployment.find_unknown_revision(report):
         return Assignment(revision.number, content, attempt, trial)
+
     # A device tries again whenever the number or the attempt changes.
     if report.revision == revision.number:
         # Resuming a rollout repeats the inconclusive trials, but not the failed ones.

@@ -28,11 +28,13 @@ async def run_reader(module: str, arguments: Sequence[str], result_type: type[_T
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
+
     try:
         output, errors = await asyncio.wait_for(process.communicate(), _READ_TIMEOUT_S)
         if process.returncode == 0:
             return msgspec.json.decode(output, type=prepare_type(result_type))
-        reason = errors.decode(errors="replace").strip().rpartition("\n")[2][:500]
+        last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]  # A traceback ends with its cause.
+        reason = last_line[:500]
     except TimeoutError:
         reason = f"reading it took more than {_READ_TIMEOUT_S:g} s"
     except DECODE_ERRORS as error:

@@ -119,6 +119,7 @@ class Reconciler:
                 origins=stored.origins,
                 accepts_upgrades=stored.accepts_upgrades,
             )
+
         if fleet.has_left(name, report.certificate, fleet.get_now()):
             return
         try:
@@ -127,6 +128,7 @@ class Reconciler:
             if self._is_due("full", _WARNING_S):
                 log.warning("ignored the report of %s: %s", name, error)
             return
+
         if needs_receipt:
             receipt = protocol.CertificateReceipt(report.certificate_id)
             self._send(broker, protocol.desired_topic(name), protocol.encode(receipt))
@@ -154,6 +156,7 @@ class Reconciler:
         """Return True if every change needs a download. Values, removals and rollbacks must not wait for downloads."""
         if device.report.deployments and not device.report.state_id:
             return False  # An agent that has just been upgraded needs the answer to pass its trial.
+
         has_change = False
         for name, assignment in plan.assignments.items():
             report = device.get_deployment(name)
@@ -174,7 +177,9 @@ class Reconciler:
         nonce = device.report.nonce
         now_s = fleet.clock.monotonic_s()
         entries = [
-            self._build_entry(device, *item) for item in plan.assignments.items() if item[0] not in plan.withheld
+            self._build_entry(device, name, assignment)
+            for name, assignment in plan.assignments.items()
+            if name not in plan.withheld
         ]
         try:
             state = protocol.encode(DesiredState(plan.state_id, tuple(entries)))
@@ -183,6 +188,7 @@ class Reconciler:
             if self._is_due("warning", _WARNING_S):
                 log.warning("the desired state of %s cannot be sent: %s", device.name, error)
             return
+
         if device.sent != (plan.state_id, nonce):
             device.ask_at_s = min(device.ask_at_s, now_s + CONFIRM_S)
         device.sent = (plan.state_id, nonce)
@@ -192,9 +198,11 @@ class Reconciler:
     def _build_entry(self, device: Device, name: str, assignment: Assignment) -> DesiredDeployment:
         if (content := assignment.content) is None:
             return DesiredDeployment(name, assignment.revision, None)
+
         secrets = b""
         if content.secrets:
             secrets = self._fleet.signer.encrypt(device.report.certificate, protocol.encode_secrets(content.secrets))
+
         deployment = self._fleet.deployments[name]
         index = deployment.get_index_with(deployment.list_started(device.name))
         origins = index.find_origins(device.name, self._fleet.require_registry().get_values(device.name))
@@ -219,6 +227,7 @@ class Reconciler:
         if is_settled and (is_scan_due or not self._was_settled):
             self._has_news |= fleet.devices.mark_silent_offline(now_s)
         self._was_settled = is_settled
+
         has_news = self._has_news or self._pushed_generation != fleet.generation
         self._must_advance |= self._is_due("advance", _ADVANCE_S) or has_news
         self._has_news = False
@@ -230,6 +239,7 @@ class Reconciler:
                 self.store_problem = ""
         except RetryError as error:
             self.store_problem = str(error)
+
         self._push_changes()
         if is_scan_due:
             self._ask_overdue_devices(now_s)

@@ -31,21 +31,26 @@ def explain_left_alone(deployment: Deployment, index: SpecIndex, device: Device,
     is_ahead = deployment.name in device.ahead
     if not unknown and not is_ahead:
         return ""
+
     restored_at = deployment.restored_at if is_ahead else unknown
     rule = index.find_code_rule(device.name, values)
     if rule is not None and rule.overwrites > restored_at:
         return ""
+
     wanted = index.find_origins(device.name, values)
     if report is None:
         was_removed = bool(wanted) and wanted[CODE_ORIGIN] <= restored_at
         return "it was removed from this device after the backup; remove or deploy it again" if was_removed else ""
     if (origins := device.report.origins.get(deployment.name)) is None:
         return f"it has changes that the server does not know, and cannot name them; {_OVERWRITE}" if unknown else ""
+
+    # What the operator has set or unset again since the restore is meant to replace what the device has.
     restated = {key for key, origin in wanted.items() if origin > restored_at}
     restated |= index.find_unset_since(restored_at, device.name, values)
     lost = sorted(key for key in origins | wanted if origins.get(key) != wanted.get(key) and key not in restated)
     if not lost:
         return ""
+
     names = ["the code" if key == CODE_ORIGIN else quote_value(key) for key in lost[:_KEYS_SHOWN]]
-    more = f" and {len(lost) - _KEYS_SHOWN:,} more" if lost[_KEYS_SHOWN:] else ""
+    more = f" and {len(lost) - _KEYS_SHOWN:,} more" if len(lost) > _KEYS_SHOWN else ""
     return f"it has changes that the server does not know ({', '.join(names)}{more}); repeat them, or {_OVERWRITE}"

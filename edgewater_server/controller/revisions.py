@@ -83,6 +83,7 @@ class Deployment:
         self.newest = ordered[-1]
         self.name = self.newest.deployment
         self.last_asked = next(revision for revision in reversed(ordered) if not revision.concludes)
+
         concluded = {revision.concludes for revision in ordered}
         self.completions = [
             revision
@@ -91,6 +92,7 @@ class Deployment:
         ]
         self.complete = self.completions[-1] if self.completions else None
         self.complete_spec = (self.complete and self.complete.spec) or Spec()
+
         self.active = [revision for revision in ordered if revision.rollout.is_active]
         self.head_spec = self._merge(self.active)
         self.head_index = SpecIndex(self.head_spec)

@@ -170,7 +170,9 @@ class Rollout(msgspec.Struct, omit_defaults=True):
             is_repeated = report is not None and report.state == INCONCLUSIVE and devices[name].connected
             if has_other_judge or not is_repeated:
                 self.stages[-1].members[name].outcome = "skipped"
-        self.attempt += bool(self.stuck)
+
+        if self.stuck:
+            self.attempt += 1  # A device repeats its trial when the attempt changes.
         if self.dead_letters == "found":
             self.dead_letters = "accepted"
         self.state = "running"
@@ -215,6 +217,7 @@ class Rollout(msgspec.Struct, omit_defaults=True):
                 if name not in devices or devices[name].busy_with:
                     del stage.members[name]
                     continue
+
                 report = self._get_report(devices[name])
                 if devices[name].connected:
                     member.offline_since = None
@@ -263,15 +266,19 @@ class Rollout(msgspec.Struct, omit_defaults=True):
                 self.reason = _describe_wait(devices, sorted(devices))
                 return
             self.stages.append(Stage(now))
+
         while True:
+            # The stages reach one device, a tenth, and all of them. In a small fleet, some of these coincide.
             sizes = sorted({1, max(1, len(devices) // 10), max(1, len(devices))})
             self.stage_count = max(len(sizes), len(self.stages))
-            is_full = self._draw_members(devices, sizes[min(len(self.stages), len(sizes)) - 1], generator)
+            stage_index = min(len(self.stages), len(sizes)) - 1
+            is_full = self._draw_members(devices, sizes[stage_index], generator)
             if not self._has_stage_ended(devices, now):
                 return
             if not is_full and (busy := sorted(name for name in devices if self._is_awaited(name, devices[name]))):
                 self.reason = _describe_wait(devices, busy)
                 return
+
             if len(self.stages) >= len(sizes):
                 self._end("complete", "", now)
                 return
@@ -300,12 +307,14 @@ class Rollout(msgspec.Struct, omit_defaults=True):
         self._record_downloads([self._get_report(devices[name]) for name in pending], now)
         obstacles = {name: self._find_obstacle(devices[name], member, now) for name, member in pending.items()}
         stuck = sorted(name for name, obstacle in obstacles.items() if obstacle)
+
         if 10 * len(stuck) > len(members):
             others = f" ({count_of(len(stuck) - 1, 'more device')} cannot finish either)" if stuck[1:] else ""
             self.state = "paused"
             self.stuck = stuck
             self.reason = f"stage {len(self.stages)} cannot end: {stuck[0]} {obstacles[stuck[0]]}{others}"
             return False
+
         self.state = "running"
         self.reason = ""
         self.stuck = []

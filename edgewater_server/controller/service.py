@@ -82,12 +82,14 @@ class _Service:
         self._watcher = RegistryWatcher(settings.lake)
         self._dead_letter_watcher = DeadLetterWatcher(settings.lake)
         self._reconciler = Reconciler(fleet, self._send, random.SystemRandom())
+
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
         self._pool = BrokerPool(urls, "controller", f"{REPORTED_TOPIC_PREFIX}+", self._on_message, str(identity))
         self._connects = [0] * len(urls)
         self._queued_bytes = [0] * len(urls)
         app = ControllerApp(fleet, self._watcher, functools.partial(fetch_device_log, settings.gateway, identity))
         self._server = WebServer(app, server_context(identity), _SHUTDOWN_TIMEOUT_S)
+
         self._health = DeploymentHealth()
         self._status = StatusFile(settings.run_dir or None, "controller")
         self._status_at_s = 0.0
@@ -106,6 +108,7 @@ class _Service:
                 await asyncio.wait([serving], timeout=_TICK_S)
             for watcher in watchers:
                 watcher.cancel()
+
         self._pool.close()
         try:
             self._fleet.save_devices(with_seen=True)
@@ -164,6 +167,7 @@ class _Service:
             self._obstacle = obstacle
             if obstacle and not obstacle.startswith("MQTT"):  # A connection logs its own problems.
                 log.warning("rollouts wait for %s", obstacle)
+
         status = ControllerStatus(
             url=self._url,
             ready=self._is_ready,

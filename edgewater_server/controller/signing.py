@@ -66,10 +66,12 @@ class Signer:
             revoked = {entry.serial_number for pem in lists for entry in x509.load_pem_x509_crl(pem)}
         except (OSError, *_INVALID) as error:
             raise SettingsError(f"the identity {folder} cannot be read ({error}); {hint}") from None
+
         if (name := _get_name(certificate)) != SIGNER_NAME:
             raise SettingsError(f"the identity {folder} is {quote_value(name)}, which devices do not accept; {hint}")
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
             raise SettingsError(f"the key in {folder} is not the EC key of its certificate; {hint}")
+
         self._key = key
         self._authorities = authorities
         self._revoked = revoked
@@ -114,19 +116,22 @@ class Signer:
         certificate = x509.load_pem_x509_certificate(pem.encode())
         recipient = certificate.public_key()
         assert isinstance(recipient, ec.EllipticCurvePublicKey), "the certificate has been checked"
+
         sender = ec.generate_private_key(recipient.curve)
         wrapping_key = X963KDF(hashes.SHA256(), 32, KEY_DERIVATION_INFO).derive(sender.exchange(ec.ECDH(), recipient))
         content_key = os.urandom(32)
         iv = os.urandom(16)
+
         padder = padding.PKCS7(128).padder()
         encryptor = Cipher(algorithms.AES(content_key), modes.CBC(iv)).encryptor()
+        padded = padder.update(plaintext) + padder.finalize()
         return encode_envelope(
             issuer=certificate.issuer.public_bytes(),
             serial=certificate.serial_number,
             sender_point=sender.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint),
             wrapped_key=keywrap.aes_key_wrap(wrapping_key, content_key),
             iv=iv,
-            ciphertext=encryptor.update(padder.update(plaintext) + padder.finalize()) + encryptor.finalize(),
+            ciphertext=encryptor.update(padded) + encryptor.finalize(),
         )
 
 

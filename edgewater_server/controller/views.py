@@ -71,6 +71,7 @@ def describe_deployment(fleet: Fleet, deployment: Deployment, revision: Revision
     rollout = describe_rollout(deployment, shown)
     if rollout.state == "complete" and (missed := [row.device for row in rows if row.state in MISSED_STATES]):
         rollout = msgspec.structs.replace(rollout, reason=f"except on {list_devices(missed)}")
+
     return DeploymentStatus(
         name=deployment.name,
         revision=deployment.complete.number if deployment.complete else None,
@@ -135,6 +136,7 @@ def list_targets(fleet: Fleet, name: str, to: Selector | None, among: Spec | Non
     registry = fleet.require_registry()
     index = None if among is None else SpecIndex(among)
     selectors = [*([to] if to else []), *(rule.to for rule in (among.code if among else ()))]
+
     targets = []
     for device_name in _list_names(fleet, selectors):
         values = registry.get_values(device_name)
@@ -163,6 +165,7 @@ def describe_device(fleet: Fleet, name: str) -> DeviceStatus:
             for entry in device.report.deployments
             if entry.name not in fleet.deployments
         ]
+
     return DeviceStatus(
         device=name,
         online=device is not None and device.online,
@@ -209,6 +212,7 @@ def _describe(
             state="not accepting",
             detail=f"to accept upgrades, run `{UPGRADE_OPT_IN}` on it" if is_upgrade else "",
         )
+
     plan = fleet.get_plan(device)
     if reason := plan.left_alone.get(deployment.name):
         return _describe_unknown(device, deployment.name, reason)
@@ -216,6 +220,7 @@ def _describe(
     report = device.get_deployment(deployment.name)
     if assignment is None and not is_target:
         return None
+
     current = fleet.get_current_report(device, deployment.name)
     rollout = (revision or deployment.last_asked).rollout
     state, detail = _describe_progress(current)
@@ -228,6 +233,7 @@ def _describe(
         return None  # Only another rollout has something for this device.
     elif assignment is None or (state == "running" and _is_waiting(deployment, revision, device, values)):
         state = "waiting"
+
     return DeviceDeployment(
         device=name,
         deployment=deployment.name,
