@@ -165,7 +165,7 @@ class _Service:
         self._health.update_if_due(fleet)
         if time.monotonic() > self._started_s + _START_S and self._obstacle != (obstacle := self._describe_obstacle()):
             self._obstacle = obstacle
-            if obstacle and not obstacle.startswith("MQTT"):  # A connection logs its own problems.
+            if self._reconciler.store_problem or self._watcher.problem:  # An MQTT connection logs its own problems.
                 log.warning("rollouts wait for %s", obstacle)
 
         status = ControllerStatus(
