@@ -6,18 +6,17 @@ import re
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.protocol.fixed_phrases import is_name_taken
 
 __all__ = ["choose_board_name"]
 
 SERIAL_NUMBER = Path("/proc/device-tree/serial-number")
 _FACTORY_HOSTNAME = "raspberrypi"
-_NAME_IS_TAKEN = f"{_FACTORY_HOSTNAME} is the name of another machine"
-"""The CA's refusals have a text, but no code."""
 
 
 def choose_board_name(hostname: str, refusal: StopError) -> str | None:
     """Return the hostname with the end of the board's serial number, or None if that does not answer `refusal`."""
-    if hostname != _FACTORY_HOSTNAME or _NAME_IS_TAKEN not in str(refusal) or not SERIAL_NUMBER.is_file():
+    if hostname != _FACTORY_HOSTNAME or not is_name_taken(str(refusal), hostname) or not SERIAL_NUMBER.is_file():
         return None
 
     serial = SERIAL_NUMBER.read_text("ascii", "replace").strip("\0\n")[-8:]

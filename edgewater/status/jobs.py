@@ -7,6 +7,7 @@ from typing import Annotated, Any, NotRequired, Self, TypedDict
 
 import msgspec
 
+from edgewater.protocol.fixed_phrases import is_pause
 from edgewater.text.plurals import count_of
 
 from .base import Count, Number, Status, Time
@@ -118,7 +119,7 @@ class TableHostStatus(Status):
         for table in self.tables:
             if problem := table["problem"]:
                 subject = f"table {table['table']} of job {table['job']}"
-                text = f"is {problem}" if problem.startswith("paused") else f"fails: {problem}"
+                text = f"is {problem}" if is_pause(problem) else f"fails: {problem}"
                 yield Condition(part, subject, text, cause="fails", kind="table", name=table["table"], at_once=True)
 
     def find_warnings(self, part: str) -> Iterator[Condition]:

@@ -27,6 +27,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from edgewater.errors import LimitError, RejectError, StopError
+from edgewater.protocol.fixed_phrases import format_name_taken
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.files.git_ignore import ignore_in_git
@@ -242,7 +243,7 @@ class CertificateAuthority:
             return existing.serial  # The device is retrying because it got no response.
         if self.has_certificate(device, now_s) or device in self.reserved_names():
             raise RejectError(
-                f"{device} is the name of another machine already; add --device and another name. To enroll this "
+                f"{format_name_taken(device)} already; add --device and another name. To enroll this "
                 f"machine again, run `edgewater ca revoke {device} --dir {self.directory}` on the CA's machine, then "
                 "use the line that `edgewater enroll` prints there"
             )

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from edgewater.install_advice import advise_install
+from edgewater.protocol.fixed_phrases import LANDLOCK_DISABLED, LANDLOCK_FILTERED
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
@@ -162,9 +163,9 @@ def _grade_interfaces(evidence: SecurityEvidence) -> Iterator[tuple[str, str, st
 
 
 def _advise_on_landlock(problem: str) -> str:
-    if "switched off" in problem:
+    if problem == LANDLOCK_DISABLED:
         return "add landlock to the kernel's lsm= list"
-    if "filter of system calls" in problem:
+    if problem == LANDLOCK_FILTERED:
         return "allow the three landlock_* system calls"
     return (
         "give console accounts only to people you trust, or use Linux 5.13 or newer that is built with Landlock "

@@ -13,6 +13,7 @@ from itertools import pairwise
 from typing import Any
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.protocol.streams import UNSET_CLOCK
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.text.units import format_duration
@@ -151,7 +152,7 @@ def read_final_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableS
         return TableStatus("none", _QUERIES_SEE, progress, is_behind=True, problem=str(error))
 
     refusal = find_final_refusal(final, final_s, stored, read_retentions(snapshot.progress, final.plan.tables))
-    problem = f"paused: {refusal}" if refusal else progress.error
+    problem = format_pause(refusal) if refusal else progress.error
     missing = tuple(dict.fromkeys(source.tables[0] for source in final.plan.sources.values() if source.is_missing))
     is_behind = bool(problem or progress.invalid) or progress.horizon == BEFORE_ALL
     return TableStatus(describe_final(final, final_s), _QUERIES_SEE, progress, is_behind, missing, problem)

@@ -18,6 +18,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError, RetryError
+from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.pacing import compute_period_s
 from lake.derived.catalog import CatalogEntry
@@ -81,11 +82,11 @@ class FinalTable:
         final = plan_final_table(snapshot, self._entry)
         retentions = read_retentions(snapshot.progress, final.plan.tables, self._context.retention_s)
         if refusal := find_final_refusal(final, self._final_s, stored, retentions):
-            raise RejectError(f"paused: {refusal}")
+            raise RejectError(format_pause(refusal))
         if final.plan.missing:
             return self._report(snapshot, stored, "")  # Waiting for an input is no error.
         if stored.horizon == BEFORE_ALL and self._entry.name in snapshot.tables and snapshot.rows(self._entry.name):
-            raise RejectError("paused: it has rows that this query did not write; give the table another name")
+            raise RejectError(format_pause("it has rows that this query did not write; give the table another name"))
 
         try:
             watermark = self._watermark(snapshot)
@@ -155,7 +156,7 @@ class FinalTable:
         slicer = FinalSlicer(snapshot, table, final, self._final_s, stored, retentions, self._context.limits)
         later = slicer.find_used_windows(soon, stored.horizon)
         if later is not None and later.start < present + GAP_US_MAX:
-            raise RejectError(f"paused: it is written up to {format_time(stored.horizon)}; is the clock behind?")
+            raise RejectError(format_pause(f"it is written up to {format_time(stored.horizon)}; is the clock behind?"))
 
         # The windows that have rows by now may have been written with only some of them.
         current = slicer.find_used_windows(find_first_open(final, self._final_s, now_us), soon)

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.status.notices import Notice
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_listing import list_entries
@@ -163,7 +164,7 @@ def _read_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableStatus
         missing = [name for name in entry.reads if name not in defined and describe_source(snapshot, name).is_missing]
         return replace(VIEW_STATUS, waiting_for=tuple(missing))
     if entry.kind == "paused":
-        problem = f"paused: {entry.options['reason']}"
+        problem = format_pause(entry.options["reason"])
         return TableStatus("none", "the last refresh", Progress(), is_behind=True, problem=problem)
     if entry.kind == "keyed":
         return read_step_status(snapshot, entry)

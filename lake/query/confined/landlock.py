@@ -12,6 +12,8 @@ import os
 import platform
 import struct
 
+from edgewater.protocol.fixed_phrases import LANDLOCK_DISABLED, LANDLOCK_FILTERED
+
 __all__ = ["explain_missing_landlock", "forbid_writes"]
 
 _CREATE_RULESET = 444
@@ -29,8 +31,8 @@ _RIGHTS_BY_FIRST_VERSION = {1: _WRITE_FILE | _REMOVE_AND_MAKE, 2: _MOVE_BETWEEN_
 
 _REASONS = {
     errno.ENOSYS: "the kernel or the container runtime has no Landlock",
-    errno.EOPNOTSUPP: "Landlock is switched off in the kernel",
-    errno.EPERM: "a filter of system calls forbids Landlock",
+    errno.EOPNOTSUPP: LANDLOCK_DISABLED,
+    errno.EPERM: LANDLOCK_FILTERED,
 }
 
 
