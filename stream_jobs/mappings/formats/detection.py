@@ -27,8 +27,8 @@ class DetectedFormat(NamedTuple):
     """The value for the mapping's `format`, or None if no format reads any of the payloads."""
     values: list[Any]
     """The decoded payloads, in order, without those that are empty or unreadable."""
-    problems: list[str]
-    """The reason for each payload that is unreadable."""
+    problems: list[DecodeError]
+    """The error of each payload that is unreadable."""
 
 
 def detect_format(topic: str, payloads: Sequence[bytes]) -> DetectedFormat:
@@ -74,7 +74,7 @@ def _parse_all(name: str, payloads: Sequence[bytes], parse: Callable[[bytes], An
         try:
             value = (parse or PARSERS[name])(payload)
         except DecodeError as error:
-            result.problems.append(str(error))
+            result.problems.append(error)
         else:
             if value is not None:
                 result.values.append(value)
@@ -99,13 +99,17 @@ def _refine_text_format(as_json: DetectedFormat, payloads: Sequence[bytes]) -> D
 
         text = _parse_all("text", payloads)
         is_mostly_numeric = 2 * sum(map(_has_numbers, text.values)) > len(text.values)
-        if text.problems == as_json.problems and is_mostly_numeric:
+        if _have_same_problems(text, as_json) and is_mostly_numeric:
             return text
 
     expanded = _parse_all("json-in-string", payloads)
-    if expanded.problems == as_json.problems and expanded.values != as_json.values:
+    if _have_same_problems(expanded, as_json) and expanded.values != as_json.values:
         return expanded
     return as_json
+
+
+def _have_same_problems(first: DetectedFormat, second: DetectedFormat) -> bool:
+    return [error.args for error in first.problems] == [error.args for error in second.problems]
 
 
 def _has_numbers(value: Any) -> bool:

@@ -47,6 +47,7 @@ from .tracing import Row, Trace, Tracer, Use, decode_samples
 
 __all__ = ["check_mappings", "explain_unwanted"]
 
+_ENCODED = "encoded as hexadecimal, base64 or bytes"
 _SHOWN_FIELDS = 200
 _DECODED_VALUES_MIN = 6
 """With this many measurements beside it, encoded data is taken for the raw form of those."""
@@ -114,7 +115,7 @@ def explain_unwanted(path: LeafPath, value: Any) -> str:
     if is_identifier(path, value):
         return "an identifier"
     if is_encoded(path, value):
-        return "encoded as hexadecimal, base64 or bytes"
+        return _ENCODED
     return ""
 
 
@@ -141,7 +142,7 @@ def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
             is_named_by_topic = not path or (path == ("value",) and is_identifier(topic_path, value))
             reason = explain_unwanted(topic_path if is_named_by_topic else path, value)
             by_reason[reason or _explain_unused(path)].append(field)
-            if reason.startswith("encoded") and _hides_measurements(trace, path, measurements[id(trace.sample)]):
+            if reason == _ENCODED and _hides_measurements(trace, path, measurements[id(trace.sample)]):
                 encoded.append(field)
             elif is_bad_quality(path, value):
                 yield Finding("warning", f"{field} marks a value as bad, but the value is stored like any other")

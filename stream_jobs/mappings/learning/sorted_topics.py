@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from edgewater.errors import SettingsError
-from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
+from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX, BinaryPayloadError
 from stream_jobs.mappings.formats.detection import describe_binary, detect_format
 
 from .known_systems import detect_preset, list_device_branches
@@ -106,8 +106,9 @@ class SortedTopics:
         payloads = self.payloads[topic]
         detected = detect_format(topic, payloads)
         if detected.format is None:
-            reason = detected.problems[0]
-            if "binary" in reason:
+            error = detected.problems[0]
+            reason = str(error)
+            if isinstance(error, BinaryPayloadError):
                 advice = describe_binary(topic, max(payloads, key=len))
                 reason += f"; {advice}; a recording of binary payloads needs --hex"
             self.skip(topic, reason, is_doubt=True)
