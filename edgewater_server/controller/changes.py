@@ -22,6 +22,7 @@ from edgewater.protocol.deployments import (
     INCONCLUSIVE,
     TrialOptions,
 )
+from edgewater.protocol.fixed_phrases import format_undo
 from edgewater.protocol.releases import Blob, check_deployment_name, decode_manifest, release_version
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.selector import Selector
@@ -152,7 +153,7 @@ def roll_back(fleet: Fleet, name: str, user: str, request: RollbackRequest) -> C
         fleet.store.files.check_release(release.digest)
 
     revision = replace(_draft(fleet, name, user, change, Spec(), _NOW), spec=spec, is_rollback=True)
-    ended = [_mark_undone(old, f"undone by {user}", fleet.get_now()) for old in undone]
+    ended = [_mark_undone(old, format_undo(user), fleet.get_now()) for old in undone]
     # The result names the devices that lose the deployment as well as those that have it afterwards.
     targets = list_targets(fleet, name, None, spec) + list_targets(fleet, name, None, deployment.head_spec)
     devices = {target.device: target for target in targets}

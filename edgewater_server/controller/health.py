@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from edgewater.protocol.fixed_phrases import is_undo
 from edgewater.status.services import DeploymentProblem
 from edgewater.system.pacing import compute_period_s
 from edgewater.text.plurals import count_of
@@ -104,7 +105,7 @@ def _find_conditions(fleet: Fleet, deployment: Deployment, rows: list[DeviceDepl
         ended_at = rollout.stages[-1].ended_at if rollout.stages else None
         # A later command shows that the operator has seen the rollback.
         is_recent = ended_at and ended_at >= max(deployment.last_asked.at, fleet.get_now() - _ROLLBACK_RECENT_S)
-        if rollout.state == "rolled back" and is_recent and not rollout.reason.startswith("undone"):
+        if rollout.state == "rolled back" and is_recent and not is_undo(rollout.reason):
             yield _Condition(
                 name, rollout.revision, "rolled back", f"was rolled back: {rollout.reason} ({rollout.failure})"
             )

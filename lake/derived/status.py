@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.text.units import format_duration
 from lake.derived.catalog import CatalogEntry
 from lake.derived.horizons import find_lost_horizon, find_refusal, has_outdated_carry, read_retentions
@@ -128,7 +129,7 @@ def read_stored_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> Table
     if not progress.definition and not progress.columns:  # Queries get its results before its first refresh.
         progress = replace(progress, excluded_before=find_lost_horizon(plan, retentions))
     refusal = find_refusal(plan, stored, retentions)
-    problem = f"paused: {refusal}" if refusal else progress.error
+    problem = format_pause(refusal) if refusal else progress.error
 
     is_behind = bool(progress.definition != plan.fingerprint or progress.invalid or progress.failed) or any(
         snapshot.journal.find_changes(table, progress.processed) for table in plan.tables

@@ -16,6 +16,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
@@ -150,7 +151,7 @@ class _Refresh:
             retentions = read_retentions(self._snapshot.progress, plan.tables, self._context.retention_s)
             self.is_merged_on_read = plan.is_merged_on_read
             if refusal := find_refusal(plan, self._stored, retentions):
-                self.progress = replace(self.progress, error=f"paused: {refusal}")
+                self.progress = replace(self.progress, error=format_pause(refusal))
             elif not plan.missing:
                 self._note_unapplied_changes(plan, retentions)
                 self.compute_with_plan(plan, retentions, cuts)
@@ -351,7 +352,7 @@ class _Refresh:
         names = tuple(column.name for column in columns)
         # Registration cannot foresee every change of the columns, such as one of an input that did not exist yet.
         if refusal := explain_hidden_columns(self._snapshot, table, plan.time, progress, names):
-            raise RejectError(f"paused: {refusal}")
+            raise RejectError(format_pause(refusal))
 
         invalid = _subtract_times(progress.invalid, progress.failed)
         if not cuts and not plan.full_refresh_reason:
