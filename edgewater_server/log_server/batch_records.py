@@ -83,6 +83,7 @@ def iter_records(count: int, payload: bytes) -> Iterator[Record]:
             end = body + length
             if length <= 0 or end > len(payload):
                 raise DecodeError(f"a record of {length} bytes where {len(payload) - body} are left")
+
             timestamp_delta, after_timestamp = _read_varint(payload, body + 1)
             offset_delta, cursor = _read_varint(payload, after_timestamp)
             key_length, cursor = _read_varint(payload, cursor)
@@ -90,10 +91,12 @@ def iter_records(count: int, payload: bytes) -> Iterator[Record]:
             value_length, cursor = _read_varint(payload, cursor + max(0, key_length))
             if cursor + max(0, value_length) > end or (key is not None and len(key) < key_length):
                 raise DecodeError("a record's key or value is longer than the record")
+
             yield Record(position, end, offset_delta, timestamp_delta, after_timestamp, key, value_length < 0)
             position = end
     except IndexError:
         raise DecodeError("the records end in the middle of a varint") from None
+
     if position != len(payload):
         raise DecodeError(f"{len(payload) - position} bytes follow the last record")
 

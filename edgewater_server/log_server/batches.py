@@ -38,6 +38,7 @@ HEADER_BYTES = 61
 _HEADER = struct.Struct(">qiibIhiqqqhii")
 _CRC_FROM = 21
 _LENGTH_FROM = 12
+_MAGIC_POSITION = 16
 _MAGIC = 2
 _COMPRESSION = 0x07
 _LOG_APPEND_TIME = 0x08
@@ -125,9 +126,11 @@ def validate_batch(data: Buffer) -> BatchHeader:
 
     Raise ProtocolError with the matching Kafka error code otherwise.
     """
-    if len(data) > _LENGTH_FROM + 4 and data[_LENGTH_FROM + 4] != _MAGIC:
-        message = f"record format {data[_LENGTH_FROM + 4]} is not supported; use a client that writes format {_MAGIC}"
+    # The format is checked first, because older formats have the magic byte here too, but a different header.
+    if len(data) > _MAGIC_POSITION and data[_MAGIC_POSITION] != _MAGIC:
+        message = f"record format {data[_MAGIC_POSITION]} is not supported; use a client that writes format {_MAGIC}"
         raise ProtocolError(ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, message)
+
     try:
         header = parse_header(data)
     except DecodeError as error:
@@ -142,6 +145,7 @@ def validate_batch(data: Buffer) -> BatchHeader:
         )
     if compute_checksum(data, 0, header.size) != header.crc:
         raise ProtocolError(ErrorCode.CORRUPT_MESSAGE, "the batch's CRC-32C does not match its bytes; send it again")
+
     if header.attributes & (_TRANSACTIONAL | _CONTROL):
         raise ProtocolError(ErrorCode.INVALID_RECORD, "transactional and control batches are not supported by this log")
     if header.attributes & DELETE_HORIZON:
@@ -150,6 +154,7 @@ def validate_batch(data: Buffer) -> BatchHeader:
         raise ProtocolError(
             ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"there is no compression type {header.compression}"
         )
+
     if header.records != header.last_offset_delta + 1:
         message = f"batch says {header.records} records with offsets up to {header.last_offset_delta}"
         raise ProtocolError(ErrorCode.INVALID_RECORD, message)
@@ -157,6 +162,7 @@ def validate_batch(data: Buffer) -> BatchHeader:
     if header.records > max_records:
         message = f"batch of {len(data)} bytes says it has {header.records} records; at most {max_records} fit"
         raise ProtocolError(ErrorCode.INVALID_RECORD, message)
+
     if header.producer_id >= 0 and (header.producer_epoch < 0 or header.base_sequence < 0):
         message = f"producer {header.producer_id} sent epoch {header.producer_epoch}, sequence {header.base_sequence}"
         raise ProtocolError(ErrorCode.INVALID_RECORD, message)

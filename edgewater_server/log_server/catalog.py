@@ -84,7 +84,8 @@ def _open_database(path: Path, schema: str, *, journal: str, synchronous: str, p
         connection.execute(f"PRAGMA page_size = {page_bytes}")
         connection.execute(f"PRAGMA journal_mode = {journal}")
         connection.execute(f"PRAGMA synchronous = {synchronous}")
-        connection.execute("PRAGMA cache_size = -256")
+        connection.execute("PRAGMA cache_size = -256")  # A negative size is in KiB.
+
         (version,) = connection.execute("PRAGMA user_version").fetchone()
         (integrity,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
         if integrity != "ok":
@@ -93,6 +94,7 @@ def _open_database(path: Path, schema: str, *, journal: str, synchronous: str, p
             raise StopError(
                 f"{path} has version {version}, this program knows {_VERSION}; use the program that wrote it"
             )
+
         connection.executescript(schema)
         if version != _VERSION:
             connection.execute(f"PRAGMA user_version = {_VERSION}")
@@ -178,14 +180,17 @@ class TopicCatalog(_Database):
     def load_topics(self) -> list[TopicRow]:
         """Return all topics, sorted by name."""
         configs: dict[str, dict[str, str]] = {}
-        starts: dict[str, dict[int, int]] = {}
         for topic, name, value in self._connection.execute("SELECT topic, name, value FROM configs"):
             configs.setdefault(topic, {})[name] = value
+
+        starts: dict[str, dict[int, int]] = {}
         for topic, partition, offset in self._connection.execute("SELECT topic, partition, offset FROM log_starts"):
             starts.setdefault(topic, {})[partition] = offset
+
         cleaned: dict[str, dict[int, tuple[int, int]]] = {}
         for topic, partition, clean_offset, horizon_ms in self._connection.execute("SELECT * FROM cleaned"):
             cleaned.setdefault(topic, {})[partition] = (clean_offset, horizon_ms)
+
         rows = self._connection.execute("SELECT name, id, partitions FROM topics ORDER BY name")
         return [
             TopicRow(

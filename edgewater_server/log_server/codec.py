@@ -20,7 +20,7 @@ from __future__ import annotations
 import functools
 import struct
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from kafka.protocol.admin import (
     AlterConfigsRequest,
@@ -131,8 +131,17 @@ __all__ = [
 PRODUCE_KEY = 0
 API_VERSIONS_KEY = 18
 
-SUPPORTED: dict[int, tuple[Any, int, int]] = {
-    request.API_KEY: (request, min_version, max_version)
+
+class SupportedApi(NamedTuple):
+    """A kind of request, and the versions of it that the server accepts."""
+
+    request_class: Any
+    min_version: int
+    max_version: int
+
+
+SUPPORTED: dict[int, SupportedApi] = {
+    request.API_KEY: SupportedApi(request, min_version, max_version)
     for request, min_version, max_version in (
         (ProduceRequest, 3, 8),
         (FetchRequest, 4, 11),
@@ -161,7 +170,7 @@ SUPPORTED: dict[int, tuple[Any, int, int]] = {
         (DescribeClusterRequest, 0, 1),
     )
 }
-"""Maps each API key to (request class, minimum version, maximum version)."""
+"""The supported APIs by their keys."""
 
 _HEAD = struct.Struct(">hhih")
 _CLIENT_ID_BYTES_MAX = 1024
@@ -196,16 +205,17 @@ def list_advertised_versions() -> list[tuple[int, int, int]]:
 
     Produce is advertised from version 0, because librdkafka otherwise treats the broker as unusable (KAFKA-18659).
     """
-    return [
-        (key, 0 if key == PRODUCE_KEY else min_version, max_version)
-        for key, (_, min_version, max_version) in sorted(SUPPORTED.items())
-    ]
+    versions = []
+    for key, api in sorted(SUPPORTED.items()):
+        min_version = 0 if key == PRODUCE_KEY else api.min_version
+        versions.append((key, min_version, api.max_version))
+    return versions
 
 
 @functools.cache
 def _get_request_layout(key: int, version: int) -> RequestLayout:
     """Return the layout of the bytes that follow the client id in this kind of request."""
-    request_class = SUPPORTED[key][0]
+    request_class = SUPPORTED[key].request_class
     flexible = request_class.flexible_version_q(version)
     body = _build_layout(request_class.fields.values(), version, flexible=flexible)
     return (TaggedFields(), *body) if flexible else body
@@ -216,19 +226,17 @@ def _build_layout(fields: Any, version: int, *, flexible: bool) -> RequestLayout
     for field in fields:
         if not field.for_version_q(version) or field.tagged_field_q(version):
             continue
+
         nullable = field.nullable_for_version_q(version)
         if field.is_struct_array():
-            steps.append(
-                ArrayField(flexible, nullable, _build_layout(field.fields.values(), version, flexible=flexible))
-            )
+            item_layout = _build_layout(field.fields.values(), version, flexible=flexible)
+            steps.append(ArrayField(flexible, nullable, item_layout))
         elif field.is_array():
-            steps.append(
-                ArrayField(
-                    flexible, nullable, (_build_scalar_field(field.array_of.type_str, flexible, nullable=False),)
-                )
-            )
+            item = _build_scalar_field(field.array_of.type_str, flexible, nullable=False)
+            steps.append(ArrayField(flexible, nullable, (item,)))
         else:
             steps.append(_build_scalar_field(field.type_str, flexible, nullable))
+
     if flexible:
         steps.append(TaggedFields())
     return merge_fixed_fields(steps)
@@ -246,17 +254,19 @@ def decode_request(frame: memoryview, client_host: str = "") -> KafkaRequest:
     if len(frame) < _HEAD.size:
         raise DecodeError(f"request of {len(frame)} bytes is shorter than its header")
     key, version, correlation_id, client_bytes = _HEAD.unpack_from(frame)
-    request_class, min_version, max_version = SUPPORTED.get(key, (None, 0, -1))
-    if not min_version <= version <= max_version:
+    api = SUPPORTED.get(key)
+    if api is None or not api.min_version <= version <= api.max_version:
         raise UnsupportedRequestError(key, version, correlation_id)
+
     position = _HEAD.size + max(0, client_bytes)
     # The client id's declared length must neither exceed the limit nor reach past the end of the frame.
     if client_bytes > _CLIENT_ID_BYTES_MAX or position > len(frame):
         raise DecodeError(f"client id of {client_bytes} bytes; at most {_CLIENT_ID_BYTES_MAX}, within the request")
+
     try:
         client_id = str(frame[_HEAD.size : position], "utf-8")
         position = validate_layout(_get_request_layout(key, version), frame, position)
-        body = request_class.decode(frame[position:], version=version)
+        body = api.request_class.decode(frame[position:], version=version)
     except DecodeError as error:
         raise DecodeError(f"request {key} v{version}: {error}") from None
     except (struct.error, ValueError, IndexError, TypeError, OverflowError) as error:

@@ -309,13 +309,15 @@ def _copy_retained_batches(
             )
             if not retained and header.base_offset in current_pass.remembered:
                 retained = build_empty_batch(header)
+
             if retained:
                 writer.write(retained, throttle)
             dropped = None if retained else header
             changed = changed or retained != batch
+
     if dropped is not None:
-        retained = build_empty_batch(dropped)
-        writer.write(retained, throttle)
+        # The last batch keeps its header, so that the file still ends where the next segment starts.
+        writer.write(build_empty_batch(dropped), throttle)
     if writer.segment.next_offset != group[-1].next_offset:
         message = f"{writer.temporary} ends at {writer.segment.next_offset}, not at {group[-1].next_offset}"
         raise DecodeError(message)

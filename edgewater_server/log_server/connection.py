@@ -195,6 +195,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _handle_frames(self) -> None:
         if self._handling or self._resume_scheduled or self._transport is None:
             return
+
         self._handling = True
         try:
             while not self._transport.is_closing():
@@ -211,6 +212,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self.disconnect(ViolationKind.MALFORMED, f"closed: {error}")
         finally:
             self._handling = False
+
         self._frames.copy_leftover()
         self._update_flow_control()
 
@@ -253,6 +255,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _handle_request(self, frame: memoryview) -> None:
         self._connections.requests += 1
         self._last_activity_s = self._broker.loop.time()
+
         try:
             request = decode_request(frame, self._host)
             self._mark_validated()
@@ -269,10 +272,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         except Exception as error:  # noqa: BLE001 - one client's request must not take the server down
             self._on_request_failed(error)
             return
+
         if response is None:
             return
         if isawaitable(response):
             response = self._schedule_response(response)
+
         self._serial = request.key != PRODUCE_KEY
         self._pending.append((request, response))
         self._flush()

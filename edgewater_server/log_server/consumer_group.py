@@ -24,6 +24,7 @@ from .error_codes import ErrorCode
 from .group_member import (
     GroupMember,
     GroupState,
+    JoinedMember,
     JoinReply,
     JoinRequest,
     Replies,
@@ -68,21 +69,25 @@ class ConsumerGroup:
         error_code = self._check_join(joining)
         if error_code is not None:
             return [(ticket, JoinReply(code=error_code, member_id=joining.member_id))]
+
         if joining.instance_id is not None and not joining.member_id and joining.instance_id in self._static_members:
             return self._replace_static(ticket, with_member_id(joining, new_member_id), now_s)
         member = self.members.get(joining.member_id)
         if member is None:
-            return self._add_member(
-                ticket, joining if joining.member_id else with_member_id(joining, new_member_id), now_s
-            )
+            if not joining.member_id:
+                joining = with_member_id(joining, new_member_id)
+            return self._add_member(ticket, joining, now_s)
+
         unchanged = member.joining.protocols == joining.protocols
         member.joining = joining
         member.deadline_s = now_s + joining.session_timeout_s
         replies = self._fail_pending_requests(member, ErrorCode.REBALANCE_IN_PROGRESS)
-        if unchanged and (
-            self.state is GroupState.COMPLETING or (self.state is GroupState.STABLE and member.id != self.leader)
-        ):
+
+        # A leader rejoins a stable group to get new assignments made, so it starts a rebalance even if it is unchanged.
+        is_stable_follower = self.state is GroupState.STABLE and member.id != self.leader
+        if unchanged and (self.state is GroupState.COMPLETING or is_stable_follower):
             return [*replies, (ticket, self._build_join_reply(member))]
+
         member.join_ticket = ticket
         return replies + self._rebalance(now_s)
 
@@ -124,12 +129,14 @@ class ConsumerGroup:
         assert joining.instance_id is not None
         old = self.members.pop(self._static_members[joining.instance_id])
         replies = self._fail_pending_requests(old, ErrorCode.FENCED_INSTANCE_ID)
+
         member = GroupMember(joining, now_s + joining.session_timeout_s, assignment=old.assignment)
         self.members[member.id] = member
         self._static_members[joining.instance_id] = member.id
         leader_before = self.leader
         if self.leader == old.id:
             self.leader = member.id
+
         if self.state is GroupState.STABLE and self._choose_protocol() == self.protocol:
             # Report the old leader id, so that a returning leader keeps its assignment instead of computing new ones.
             reply = JoinReply(
@@ -140,6 +147,7 @@ class ConsumerGroup:
                 leader=leader_before,
             )
             return [*replies, (ticket, reply)]
+
         member.join_ticket = ticket
         return replies + self._rebalance(now_s)
 
@@ -161,14 +169,18 @@ class ConsumerGroup:
             code = ErrorCode.REBALANCE_IN_PROGRESS
         if code is not ErrorCode.NONE:
             return [(ticket, SyncReply(code))]
+
         member = self.members[member_id]
         member.deadline_s = now_s + member.joining.session_timeout_s
         if self.state is GroupState.STABLE:
             return [(ticket, SyncReply(ErrorCode.NONE, member.assignment))]
+
         replies = self._fail_pending_requests(member, ErrorCode.REBALANCE_IN_PROGRESS)
         member.sync_ticket = ticket
         if member_id != self.leader:
             return replies
+
+        # The leader has sent the assignments that the other members are waiting for.
         self.state = GroupState.STABLE
         for peer in self.members.values():
             peer.assignment = given.get(peer.id, b"")
@@ -287,6 +299,8 @@ class ConsumerGroup:
             return []
         if (missing or self.invited) and now_s < self._rebalance_until_s:
             return []
+
+        # A static member keeps its place until its session expires, even if it misses a rebalance.
         for member in missing:
             if member.joining.instance_id is None:
                 del self.members[member.id]
@@ -298,12 +312,14 @@ class ConsumerGroup:
             else:
                 self._rebalance_until_s = max(now_s + 1.0, min(peer.deadline_s for peer in self.members.values()))
             return []
+
         self.generation += 1
         self.state = GroupState.COMPLETING
         self.protocol = self._choose_protocol()
         if self.leader not in {peer.id for peer in joined}:
             self.leader = joined[0].id
         self._rebalance_until_s = now_s + max(peer.joining.rebalance_timeout_s for peer in joined)
+
         replies: Replies = []
         for member in joined:
             assert member.join_ticket is not None
@@ -317,16 +333,19 @@ class ConsumerGroup:
         common = set[str].intersection(*(member.protocol_names for member in self.members.values()))
         if not common:
             return ""
-        votes = Counter(
-            next(name for name, _ in member.joining.protocols if name in common) for member in self.members.values()
-        )
+
+        votes: Counter[str] = Counter()
+        for member in self.members.values():
+            preferred = next(name for name, _ in member.joining.protocols if name in common)
+            votes[preferred] += 1
         return min(votes, key=lambda name: (-votes[name], name))
 
     def _build_join_reply(self, member: GroupMember) -> JoinReply:
-        members: tuple[tuple[str, str | None, bytes], ...] = ()
+        members: tuple[JoinedMember, ...] = ()
         if member.id == self.leader:
             members = tuple(
-                (peer.id, peer.joining.instance_id, peer.get_metadata(self.protocol)) for peer in self.members.values()
+                JoinedMember(peer.id, peer.joining.instance_id, peer.get_metadata(self.protocol))
+                for peer in self.members.values()
             )
         return JoinReply(
             code=ErrorCode.NONE,

@@ -84,11 +84,13 @@ class GroupCoordinator:
         With `invite`, a member that has no member id or instance id is first sent an id with which to join again.
         """
         self._check_name(name)
-        min_s, max_s = self._settings.session_timeout_min_ms / 1000, self._settings.session_timeout_max_ms / 1000
+        min_s = self._settings.session_timeout_min_ms / 1000
+        max_s = self._settings.session_timeout_max_ms / 1000
         if not min_s <= joining.session_timeout_s <= max_s:
             message = f"session timeout of {joining.session_timeout_s} s is not in {min_s} to {max_s} s"
             raise ProtocolError(ErrorCode.INVALID_SESSION_TIMEOUT, message)
         self._check_bytes(sum(len(metadata) for _, metadata in joining.protocols))
+
         group = self._groups.get(name)
         if group is None:
             if joining.member_id:
@@ -97,12 +99,14 @@ class GroupCoordinator:
                 )
             delay_s = self._settings.rebalance_delay_ms / 1000
             group = self._groups[name] = ConsumerGroup(name, delay_s, self._settings.group_members_max)
+
         member_id = f"{joining.client_id[:100]}-{uuid.uuid4()}"
         now_s = self._loop.time()
         if invite and not joining.member_id and joining.instance_id is None:
             reply = group.invite(member_id, joining.session_timeout_s, now_s)
             self._deliver_replies(group, [])
             return reply
+
         ticket, future = self._create_ticket()
         self._deliver_replies(group, group.join(ticket, joining, member_id, now_s))
         return future

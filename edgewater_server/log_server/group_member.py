@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from enum import Enum
+from typing import NamedTuple
 
 from .error_codes import ErrorCode
 
@@ -13,6 +14,7 @@ __all__ = [
     "GroupState",
     "JoinReply",
     "JoinRequest",
+    "JoinedMember",
     "Replies",
     "SyncReply",
     "parse_subscription",
@@ -47,16 +49,24 @@ class JoinRequest:
     protocols: tuple[tuple[str, bytes], ...]
 
 
+class JoinedMember(NamedTuple):
+    """What the leader learns about a member in order to assign partitions to it."""
+
+    member_id: str
+    instance_id: str | None
+    metadata: bytes
+
+
 @dataclass(frozen=True, kw_only=True)
 class JoinReply:
-    """The reply to JoinGroup. Only the leader gets `members`, as (member id, instance id, metadata)."""
+    """The reply to JoinGroup. Only the leader gets `members`."""
 
     code: ErrorCode
     member_id: str = ""
     generation: int = -1
     protocol: str = ""
     leader: str = ""
-    members: tuple[tuple[str, str | None, bytes], ...] = ()
+    members: tuple[JoinedMember, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -204,6 +204,7 @@ class LogMaintenance:
         )
         if not segments or partition.is_closed():
             return False
+
         current_pass = compaction.CompactionPass(
             segments=segments,
             clean_offset=partition.clean_offset,
@@ -222,15 +223,18 @@ class LogMaintenance:
                     return False
         finally:
             partition.unpin_segments()
+
         crash_point("log.compaction.settled")
         if partition.is_closed():
             return False
+        # Progress is stored last, so that a crash before this point only repeats the pass.
         self._store.catalog.set_cleaned(
             partition.topic, partition.number, offset_map.end_offset, current_pass.horizon_ms
         )
         crash_point("log.compaction.noted")
         partition.clean_offset = offset_map.end_offset
         partition.horizon_ms = current_pass.horizon_ms
+
         self.counts.passes += 1
         self.counts.records_removed += current_pass.counts.records_removed
         self.counts.bytes_removed += current_pass.counts.bytes_removed
@@ -245,12 +249,14 @@ class LogMaintenance:
         offset_map: compaction.OffsetMap,
     ) -> bool:
         """Rewrite one group of segments and swap it in. Return False if the partition was closed meanwhile."""
-        needed = sum(segment.size for segment in group)
-        free = shutil.disk_usage(partition.directory).free
-        if free < needed:
+        # The old files stay until the new one is complete, and it may keep all their records.
+        needed_bytes = sum(segment.size for segment in group)
+        free_bytes = shutil.disk_usage(partition.directory).free
+        if free_bytes < needed_bytes:
             raise compaction.CompactionDiskSpaceError(
-                f"{needed} bytes of disk space are needed and {free} are free; free some space"
+                f"{needed_bytes} bytes of disk space are needed and {free_bytes} are free; free some space"
             )
+
         compacted = await self._run_in_thread(
             lambda: compaction.rewrite(current_pass, group, offset_map, self._throttle)
         )
@@ -258,6 +264,7 @@ class LogMaintenance:
             if compacted is not None:
                 compacted.discard()
             return False
+
         if compacted is not None:
             try:
                 partition.replace_segments(compacted.old, compacted.segment, compacted.temporary)

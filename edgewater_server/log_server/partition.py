@@ -88,6 +88,7 @@ class LogPartition:
         self.bytes_scanned = recovered.bytes_scanned
         self.log_start_offset = max(log_start_offset, self.segments[0].base_offset)
         self.synced_offset = self.next_offset
+
         self.failure = ""
         """The reason why appends are rejected until a restart, or "" if the partition is healthy."""
         self.write_error = ""
@@ -96,6 +97,7 @@ class LogPartition:
         """Called after each append that has to be synced."""
         self.watchers: set[Callable[[], None]] = set()
         """Callbacks that are called once when `synced_offset` advances or the partition fails or is closed."""
+
         self.segment_bytes = segment_bytes
         self.segment_ms = 0
         """The timestamp span after which the active segment is rolled, or 0 for no limit."""
@@ -103,6 +105,7 @@ class LogPartition:
         """Compaction has processed everything below this offset."""
         self.horizon_ms = 0
         """The time from which the next tombstones may be removed (ms since the epoch), or 0 if there are none."""
+
         self._usage = usage
         self._usage.bytes += self.bytes_stored
         self._base_offsets = [segment.base_offset for segment in self.segments]
@@ -151,6 +154,7 @@ class LogPartition:
         duplicate = self.producers.check(header)
         if duplicate is not None:
             return duplicate
+
         try:
             if self._needs_roll(header, append_time_ms):
                 self._roll()
@@ -159,6 +163,7 @@ class LogPartition:
             active.append(packed, stamped, memoryview(batch))
         except OSError as error:
             raise ProtocolError(ErrorCode.KAFKA_STORAGE_ERROR, self._handle_append_error(error)) from None
+
         self.write_error = ""
         self._usage.bytes += stamped.size
         self.producers.record(stamped)
@@ -167,6 +172,7 @@ class LogPartition:
         if not self._unsynced or self._unsynced[-1] is not active:
             self._unsynced.append(active)
         self.mark_dirty(self)
+
         time_ms = stamped.max_timestamp if append_time_ms is not None else -1
         return AppendedBatch(
             stamped.base_sequence, stamped.last_sequence, stamped.base_offset, stamped.next_offset, time_ms
@@ -267,6 +273,7 @@ class LogPartition:
             where = f"{self.topic}-{self.number}"
             self.fail(f"fdatasync of {where} failed: {error.strerror}; check the disk, then restart the log")
             return
+
         for segment, size in job.sizes:
             segment.synced_size = size
         self.synced_offset = job.next_offset
@@ -275,9 +282,11 @@ class LogPartition:
         store_synced_offset(self.directory, self.synced_offset)
         self._finish_segments()
         self._delete_segments()
+
         crash_point("log.acknowledge.before")
         while self._waiters and self._waiters[0][0] <= self.synced_offset:
-            self._waiters.popleft()[1](ErrorCode.NONE)
+            _, waiter = self._waiters.popleft()
+            waiter(ErrorCode.NONE)
         crash_point("log.acknowledge.after")
         self._notify_watchers()
 

@@ -32,7 +32,7 @@ from edgewater.system.operating_system import drop_cached_pages
 
 from .index import SparseIndex
 from .producers import ProducerTable
-from .segment import CLEANED_SUFFIX, PREALLOCATE_BYTES, LogSegment, parse_segment_name, segment_path
+from .segment import CLEANED_SUFFIX, PREALLOCATE_BYTES, LogSegment, SegmentName, parse_segment_name, segment_path
 from .segment_summary import load_summary, store_summary
 from .synced_offset import load_synced_offset, store_synced_offset
 
@@ -63,16 +63,17 @@ def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartit
     synced_offset = load_synced_offset(directory)
     names = _list_current_segments(directory)
     recovered = RecoveredPartition([], ProducerTable())
-    if not names or names[0][0] > log_start_offset:
+    if not names or names[0].base_offset > log_start_offset:
         # The partition is new, or its first segment is lost. An empty one is then recovered like a truncated one.
         segment_path(directory, log_start_offset).touch(0o640)
-        names.insert(0, (log_start_offset, 0))
+        names.insert(0, SegmentName(log_start_offset, generation=0))
 
     _recover_segments(recovered, directory, names, range(log_start_offset, synced_offset))
     next_offset = _get_next_offset(recovered)
     if next_offset < log_start_offset:
         recovered.segments[-1].close()
-        _set_aside(recovered, directory, [(segment.base_offset, segment.generation) for segment in recovered.segments])
+        outdated = [SegmentName(segment.base_offset, segment.generation) for segment in recovered.segments]
+        _set_aside(recovered, directory, outdated)
         recovered.segments.clear()
         _start_segment(recovered, directory, log_start_offset)
     elif recovered.segments[-1].damage:
@@ -87,20 +88,24 @@ def recover_partition(directory: Path, log_start_offset: int) -> RecoveredPartit
 
 
 def _recover_segments(
-    recovered: RecoveredPartition, directory: Path, names: list[tuple[int, int]], required: range
+    recovered: RecoveredPartition, directory: Path, names: list[SegmentName], required: range
 ) -> None:
     """Recover the named segments. The `required` offsets were synced and have not been deleted."""
-    superseded: list[tuple[int, int]] = []
+    superseded: list[SegmentName] = []
     for number, (base, generation) in enumerate(names):
         if recovered.segments:
             previous = recovered.segments[-1]
             if previous.generation and base < previous.next_offset:
-                superseded.append((base, generation))
+                superseded.append(SegmentName(base, generation))
                 continue
             _close_last_segment(recovered)
+
         segment = _open_segment(recovered, directory, base, generation)
-        later = [name for name in names[number + 1 :] if not (generation and name[0] < segment.next_offset)]
-        required_end = min(required.stop, later[0][0]) if later else required.stop
+        later = names[number + 1 :]
+        if generation:  # A compacted segment supersedes the files that start within it.
+            later = [name for name in later if name.base_offset >= segment.next_offset]
+
+        required_end = min(required.stop, later[0].base_offset) if later else required.stop
         if required_end > max(segment.next_offset, required.start):
             segment.next_offset = required_end
             segment.size = segment.examine()
@@ -109,8 +114,8 @@ def _recover_segments(
             _scan_rest(recovered, segment)
         _truncate_tail(recovered, segment)
 
-        if later and segment.next_offset != later[0][0]:
-            if later[0][0] <= required.start:
+        if later and segment.next_offset != later[0].base_offset:
+            if later[0].base_offset <= required.start:
                 _delete_reappeared_segments(recovered)
                 continue
             _set_aside(recovered, directory, later)
@@ -126,31 +131,34 @@ def _start_segment(recovered: RecoveredPartition, directory: Path, base_offset: 
     recovered.sealed_size = 0
 
 
-def _list_current_segments(directory: Path) -> list[tuple[int, int]]:
-    """Return (base offset, newest generation) for each segment, and delete older generations and unfinished files."""
-    generations: dict[int, int] = {}
-    older: list[tuple[int, int]] = []
+def _list_current_segments(directory: Path) -> list[SegmentName]:
+    """Return the newest generation of each segment, and delete older generations and unfinished files."""
     with os.scandir(directory) as entries:
         names = {entry.name for entry in entries}
+
+    generations: dict[int, int] = {}
+    older: list[SegmentName] = []
     for name in names:
         parsed = parse_segment_name(name)
         if parsed is None:
-            orphan = name.endswith(".seal") and name[: -len(".seal")] + ".log" not in names
-            if orphan or name.endswith((CLEANED_SUFFIX, ".tmp")):
+            is_orphaned_summary = name.endswith(".seal") and name.removesuffix(".seal") + ".log" not in names
+            if is_orphaned_summary or name.endswith((CLEANED_SUFFIX, ".tmp")):
                 crash_point("log.start.unfinished.before")
                 (directory / name).unlink(missing_ok=True)
                 crash_point("log.start.unfinished.after")
             continue
+
         base, generation = parsed
         existing = generations.setdefault(base, generation)
         if existing != generation:
-            older.append((base, min(existing, generation)))
+            older.append(SegmentName(base, min(existing, generation)))
             generations[base] = max(existing, generation)
+
     _remove(directory, older)
-    return sorted(generations.items())
+    return [SegmentName(base, generation) for base, generation in sorted(generations.items())]
 
 
-def _remove(directory: Path, names: list[tuple[int, int]]) -> None:
+def _remove(directory: Path, names: list[SegmentName]) -> None:
     """Delete superseded segments, after syncing the directory so that their replacement is durable."""
     if not names:
         return
@@ -245,7 +253,7 @@ def _is_zeros(descriptor: int, start: int, end: int) -> bool:
     return True
 
 
-def _set_aside(recovered: RecoveredPartition, directory: Path, names: list[tuple[int, int]]) -> None:
+def _set_aside(recovered: RecoveredPartition, directory: Path, names: list[SegmentName]) -> None:
     """Rename the segments to `.cut`, and delete their summaries."""
     for base, generation in names:
         segment = LogSegment(directory, base, generation=generation)

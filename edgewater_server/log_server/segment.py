@@ -20,6 +20,7 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from edgewater.errors import DecodeError
 from edgewater.system.crash_points import crash_point
@@ -33,6 +34,7 @@ __all__ = [
     "CLEANED_SUFFIX",
     "PREALLOCATE_BYTES",
     "LogSegment",
+    "SegmentName",
     "list_damaged_offsets",
     "parse_segment_name",
     "scan_batches",
@@ -47,15 +49,24 @@ _WALK_BYTES = 32 * 1024
 _NAME = re.compile(r"(\d{20})(?:\.(\d{1,9}))?\.log")
 
 
+class SegmentName(NamedTuple):
+    """The parts of a segment's file name. The generation is 0 until compaction rewrites the segment."""
+
+    base_offset: int
+    generation: int
+
+
 def segment_path(directory: Path, base_offset: int, generation: int = 0) -> Path:
     """Return `<directory>/<base offset, 20 digits>[.<generation>].log`. These names sort in offset order."""
     return directory / (f"{base_offset:020d}.{generation}.log" if generation else f"{base_offset:020d}.log")
 
 
-def parse_segment_name(name: str) -> tuple[int, int] | None:
-    """Return (base offset, generation) for a segment's file name, or None for any other name."""
+def parse_segment_name(name: str) -> SegmentName | None:
+    """Return the parts of a segment's file name, or None for any other name."""
     match = _NAME.fullmatch(name)
-    return (int(match[1]), int(match[2] or 0)) if match else None
+    if match is None:
+        return None
+    return SegmentName(base_offset=int(match[1]), generation=int(match[2] or 0))
 
 
 def scan_batches(
@@ -79,9 +90,11 @@ def scan_batches(
             header = parse_header(window, offset)
         except DecodeError:
             return
+
         misplaced = header.base_offset < next_offset or (header.base_offset > next_offset and not gaps)
         if header.size > end - position or misplaced:
             return
+
         if len(window) - offset < header.size:
             length = min(max(SCAN_BYTES, header.size), end - position)
             window = os.pread(descriptor, length, position)
@@ -89,6 +102,7 @@ def scan_batches(
             offset = 0
         if len(window) - offset < header.size or compute_checksum(window, offset, header.size) != header.crc:
             return
+
         yield position, header
         position += header.size
         next_offset = header.next_offset
@@ -226,18 +240,20 @@ class LogSegment:
         try:
             while written < total:
                 written += os.pwritev(self.descriptor, parts, self.size + written)
-                if written < total:
+                if written < total:  # Only a short write pays for copying the batch.
                     parts = [memoryview(packed_header + bytes(batch[HEADER_BYTES:]))[written:]]
         except OSError:
             os.ftruncate(self.descriptor, self.size)
             self._file_length = self.size
             raise
+
         if self.size + total > self._file_length:
             self._file_length = self.size + total
             if total < PREALLOCATE_BYTES:
                 # If there is no space to preallocate, the file grows with each batch instead.
                 with suppress(OSError):
                     self._file_length += os.pwrite(self.descriptor, bytes(PREALLOCATE_BYTES), self._file_length)
+
         crash_point("log.append.after")
         self.register_batch(header)
 

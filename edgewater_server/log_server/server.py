@@ -82,6 +82,7 @@ async def _serve(settings: LogSettings) -> int:
     settings, file_limit_alert = fit_settings_to_file_limit(settings, files)
     if file_limit_alert:
         _LOG.warning("%s", file_limit_alert)
+
     connections = ConnectionPool(settings)
     loop = asyncio.get_running_loop()
     admission = TlsAdmission(Path(settings.identity), host, connections, loop) if settings.identity else None
@@ -99,6 +100,7 @@ async def _serve(settings: LogSettings) -> int:
                 unsent=connections.unsent,
             )
             check_partitions(store.partition_count, settings, files)
+
             maintenance = LogMaintenance(store, settings, broker.clock)
             listener = _ListenerState(connections, file_limit_alert, admission)
             try:

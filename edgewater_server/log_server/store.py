@@ -69,12 +69,14 @@ class LogStore:
         self._directory = settings.dir
         make_folder(self._directory)
         self._lock = lock_directory(self._directory)
+
         self.usage = SegmentUsage()
         self.topics: dict[str, LogTopic] = {}
         self.appends = 0
         self.bytes_cut = 0
         self.bytes_scanned = 0
         self.set_aside = 0
+
         try:
             self.catalog = TopicCatalog(self._directory)
             self.offsets = OffsetStore(self._directory)
@@ -85,6 +87,7 @@ class LogStore:
                 f"the databases in {self._directory} cannot be used: {error}; free some space or check the disk, then "
                 "start"
             ) from None
+
         for row in rows:
             self._open_topic(row)
         self._update_segment_limits()
@@ -173,6 +176,7 @@ class LogStore:
         partition.mark_dirty = self._committer.mark_dirty
         topic.partitions.append(partition)
         partition.delete_before(partition.log_start_offset)
+
         self.bytes_cut += partition.bytes_cut
         self.bytes_scanned += partition.bytes_scanned
         self.set_aside += partition.set_aside

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from .error_codes import ErrorCode, ProtocolError
 from .settings import LogSettings
@@ -28,23 +29,30 @@ _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
 _POLICIES = {"delete", "compact"}
 
-_INTEGER_SETTINGS: dict[str, tuple[int, int, int]] = {
-    "delete.retention.ms": (_LONG, 0, _LONG_MAX),
-    "file.delete.delay.ms": (_LONG, 0, _LONG_MAX),
-    "flush.messages": (_LONG, 1, _LONG_MAX),
-    "flush.ms": (_LONG, 0, _LONG_MAX),
-    "index.interval.bytes": (_INT, 0, _INT_MAX),
-    "max.compaction.lag.ms": (_LONG, 1, _LONG_MAX),
-    "max.message.bytes": (_INT, 61, _INT_MAX),
-    "message.timestamp.difference.max.ms": (_LONG, 0, _LONG_MAX),
-    "min.compaction.lag.ms": (_LONG, 0, _LONG_MAX),
-    "min.insync.replicas": (_INT, 1, _INT_MAX),
-    "retention.bytes": (_LONG, -1, _LONG_MAX),
-    "retention.ms": (_LONG, -1, _LONG_MAX),
-    "segment.bytes": (_INT, 4096, _INT_MAX),
-    "segment.index.bytes": (_INT, 4, _INT_MAX),
-    "segment.jitter.ms": (_LONG, 0, _LONG_MAX),
-    "segment.ms": (_LONG, 1, _LONG_MAX),
+
+class _IntegerSetting(NamedTuple):
+    type_code: int
+    minimum: int
+    maximum: int
+
+
+_INTEGER_SETTINGS = {
+    "delete.retention.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "file.delete.delay.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "flush.messages": _IntegerSetting(_LONG, 1, _LONG_MAX),
+    "flush.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "index.interval.bytes": _IntegerSetting(_INT, 0, _INT_MAX),
+    "max.compaction.lag.ms": _IntegerSetting(_LONG, 1, _LONG_MAX),
+    "max.message.bytes": _IntegerSetting(_INT, 61, _INT_MAX),
+    "message.timestamp.difference.max.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "min.compaction.lag.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "min.insync.replicas": _IntegerSetting(_INT, 1, _INT_MAX),
+    "retention.bytes": _IntegerSetting(_LONG, -1, _LONG_MAX),
+    "retention.ms": _IntegerSetting(_LONG, -1, _LONG_MAX),
+    "segment.bytes": _IntegerSetting(_INT, 4096, _INT_MAX),
+    "segment.index.bytes": _IntegerSetting(_INT, 4, _INT_MAX),
+    "segment.jitter.ms": _IntegerSetting(_LONG, 0, _LONG_MAX),
+    "segment.ms": _IntegerSetting(_LONG, 1, _LONG_MAX),
 }
 _CHOICES = {
     "compression.type": ("producer",),
@@ -56,7 +64,7 @@ _CHOICES = {
 CONFIG_TYPES: dict[str, int] = {
     "cleanup.policy": _LIST,
     "min.cleanable.dirty.ratio": _DOUBLE,
-    **{name: kind for name, (kind, _, _) in _INTEGER_SETTINGS.items()},
+    **{name: setting.type_code for name, setting in _INTEGER_SETTINGS.items()},
     **{name: _BOOLEAN if "true" in choices else _STRING for name, choices in _CHOICES.items()},
 }
 """The type of each known setting, numbered as in DescribeConfigs (ConfigDef.Type)."""

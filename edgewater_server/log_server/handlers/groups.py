@@ -152,6 +152,7 @@ def offset_commit(broker: BrokerContext, request: KafkaRequest) -> Any:
         )
     except ProtocolError as error:
         code = error.code
+
     codes: dict[tuple[str, int], ErrorCode] = {}
     accepted: list[CommittedOffset] = []
     for topic in body.topics:
@@ -163,14 +164,15 @@ def offset_commit(broker: BrokerContext, request: KafkaRequest) -> Any:
                 accepted.append(
                     CommittedOffset(*key, partition.committed_offset, partition.committed_leader_epoch, metadata)
                 )
+
     if accepted:
         try:
             broker.coordinator.commit(body.group_id, accepted)
         except sqlite3.Error as error:
             _LOG.error("offsets of group %s were not stored: %s", body.group_id, error)
-            codes.update(
-                {(partition.topic, partition.partition): ErrorCode.COORDINATOR_NOT_AVAILABLE for partition in accepted}
-            )
+            for offset in accepted:
+                codes[offset.topic, offset.partition] = ErrorCode.COORDINATOR_NOT_AVAILABLE
+
     topics = [
         OffsetCommitResponse.OffsetCommitResponseTopic(
             name=topic.name,
@@ -208,15 +210,16 @@ def offset_delete(broker: BrokerContext, request: KafkaRequest) -> Any:
                 codes[topic.name, partition.partition_index] = error.code
             else:
                 codes[topic.name, partition.partition_index] = ErrorCode.NONE
+
+    existing_partitions = [key for key, code in codes.items() if code is ErrorCode.NONE]
     try:
-        codes |= broker.coordinator.delete_offsets(
-            body.group_id, [key for key, code in codes.items() if code is ErrorCode.NONE]
-        )
+        codes |= broker.coordinator.delete_offsets(body.group_id, existing_partitions)
     except ProtocolError as error:
         return OffsetDeleteResponse(error_code=error.code, topics=[])
     except sqlite3.Error as error:
         _LOG.error("offsets of group %s were not deleted: %s", body.group_id, error)
         return OffsetDeleteResponse(error_code=ErrorCode.COORDINATOR_NOT_AVAILABLE, topics=[])
+
     topics = [
         OffsetDeleteResponse.OffsetDeleteResponseTopic(
             name=topic.name,
@@ -290,6 +293,7 @@ def _describe_group(broker: BrokerContext, name: str, *, known: bool) -> Any:
             protocol_data="",
             members=[],
         )
+
     members = [
         DescribeGroupsResponse.DescribedGroup.DescribedGroupMember(
             member_id=member.id,

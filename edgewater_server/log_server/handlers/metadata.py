@@ -72,6 +72,7 @@ def _describe_requested_topic(
         return MetadataResponse.MetadataResponseTopic(
             error_code=code, name=None, topic_id=requested.topic_id, partitions=[]
         )
+
     if name not in broker.store.topics and create:
         try:
             broker.store.create_topic(name, broker.settings.partitions_default, {})
@@ -79,6 +80,7 @@ def _describe_requested_topic(
             code = error.code if isinstance(error, ProtocolError) else ErrorCode.KAFKA_STORAGE_ERROR
             _LOG.warning("topic %s was not created: %s", name[:100], error)
             return MetadataResponse.MetadataResponseTopic(error_code=code, name=name, partitions=[])
+
     topic = broker.store.topics.get(name)
     if topic is None:
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

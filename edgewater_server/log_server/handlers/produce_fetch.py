@@ -98,15 +98,17 @@ def _produce_to_partition(broker: BrokerContext, topic: str, data: Any, pending:
         record_errors=[],
         error_message=None,
     )
+
     try:
         _check_produce(body)
         partition, appended = broker.store.append(topic, data.index, data.records or b"", pending.now_ms)
     except ProtocolError as error:
         if body.acks == _ACKS_NONE:
-            raise
+            raise  # This producer gets no response that could carry the error.
         entry.error_code = error.code
         entry.error_message = str(error)
         return entry
+
     entry.base_offset = appended.base_offset
     entry.log_append_time_ms = appended.append_time_ms
     entry.log_start_offset = partition.log_start_offset
@@ -228,22 +230,24 @@ def _is_fetch_ready(broker: BrokerContext, body: Any, reads: list[_PartitionRead
 def _build_fetch_response(reads: list[_PartitionRead]) -> Any:
     topics: dict[str, list[Any]] = {}
     for read in reads:
-        synced = -1
-        start = -1
+        synced_offset = -1
+        start_offset = -1
         if read.partition is not None:
-            synced = read.partition.synced_offset
-            start = read.partition.log_start_offset
+            synced_offset = read.partition.synced_offset
+            start_offset = read.partition.log_start_offset
+
         data = _PartitionData(
             partition_index=read.number,
             error_code=read.code,
-            high_watermark=synced,
-            last_stable_offset=synced,
-            log_start_offset=start,
+            high_watermark=synced_offset,
+            last_stable_offset=synced_offset,  # There are no transactions that could hold it back.
+            log_start_offset=start_offset,
             aborted_transactions=None,
             preferred_read_replica=-1,
             records=read.records,
         )
         topics.setdefault(read.topic, []).append(data)
+
     responses = [
         FetchResponse.FetchableTopicResponse(topic=name, partitions=partitions) for name, partitions in topics.items()
     ]
@@ -285,6 +289,7 @@ def _list_partition_offset(broker: BrokerContext, topic: str, requested: Any) ->
     except (OSError, DecodeError) as error:
         _LOG.error("search of %s-%d by time failed: %s", topic, requested.partition_index, error)
         code = ErrorCode.KAFKA_STORAGE_ERROR
+
     return ListOffsetsResponse.ListOffsetsTopicResponse.ListOffsetsPartitionResponse(
         partition_index=requested.partition_index,
         error_code=code,

@@ -174,26 +174,30 @@ def _describe_resource(broker: BrokerContext, resource: Any) -> Any:
     else:
         code = ErrorCode.INVALID_REQUEST
         message = "only topics and this node have settings here"
+
     requested_keys = resource.configuration_keys
+    configs = []
+    for name, (value, source) in sorted(values.items()):
+        if requested_keys is not None and name not in requested_keys:
+            continue
+        config = DescribeConfigsResponse.DescribeConfigsResult.DescribeConfigsResourceResult(
+            name=name,
+            value=value,
+            read_only=source != _SOURCE_TOPIC and resource.resource_type == _BROKER,
+            config_source=source,
+            is_sensitive=False,
+            synonyms=[],
+            config_type=CONFIG_TYPES.get(name, 2),
+            documentation=None,
+        )
+        configs.append(config)
+
     return DescribeConfigsResponse.DescribeConfigsResult(
         error_code=code,
         error_message=message,
         resource_type=resource.resource_type,
         resource_name=resource.resource_name,
-        configs=[
-            DescribeConfigsResponse.DescribeConfigsResult.DescribeConfigsResourceResult(
-                name=name,
-                value=value,
-                read_only=source != _SOURCE_TOPIC and resource.resource_type == _BROKER,
-                config_source=source,
-                is_sensitive=False,
-                synonyms=[],
-                config_type=CONFIG_TYPES.get(name, 2),
-                documentation=None,
-            )
-            for name, (value, source) in sorted(values.items())
-            if requested_keys is None or name in requested_keys
-        ],
+        configs=configs,
     )
 
 
