@@ -40,9 +40,13 @@ def pack_column(column: pa.Array) -> pa.Array:
         case "time":
             return pack_numbers(to_microseconds(column))
         case "interval":
-            return map_values(column, lambda parts: struct.pack("!qii", parts[2] // 1000, *parts[1::-1]), pa.binary())
+            return map_values(column, _pack_interval, pa.binary())
         case _:
             return column.cast(pa.binary())
+
+
+def _pack_interval(interval: pa.MonthDayNano) -> bytes:
+    return struct.pack("!qii", interval.nanoseconds // 1000, interval.days, interval.months)
 
 
 def pack_numbers(column: pa.Array) -> pa.Array:

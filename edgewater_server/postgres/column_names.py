@@ -50,6 +50,7 @@ def _find_own_name(expression: Node, sql: str) -> str | None:
             if not items:
                 return _NO_NAME
             return _fold_case(items[0]["alias"], sql) or _find_own_name(items[0], sql) or _name_by_form(items[0], sql)
+
     name = get_function_name(expression)
     if name.startswith(_RENAMED_BY_PARSER):
         call = _CALL.match(read_spelling(expression, sql))

@@ -87,8 +87,10 @@ class Connection:
     def _dispatch(self, kind: bytes, body: bytes) -> None:
         if kind not in self._handlers and kind not in _IGNORED:
             raise PostgresError(PROTOCOL_VIOLATION, f"invalid frontend message type {kind[0]}")
+        # After an error in the extended protocol, messages are discarded until the client sends Sync.
         if kind in _IGNORED or (self._is_skipping and kind != b"S"):
             return
+
         if self._session.cancel.is_set():
             self._session.cancel = threading.Event()
         self._is_busy = True
@@ -103,6 +105,7 @@ class Connection:
             self._report_error(PostgresError("XX000", "internal error; the console's log has the details"))
         finally:
             self._is_busy = False
+
         if kind in _ENDS_WITH_READY:
             self._is_skipping = False
             self._session.end_implicit_transaction()
@@ -168,6 +171,7 @@ class Connection:
         values = [reader.read_value() for _ in range(reader.read_uint16())]
         result_formats = reader.read_formats()
         reader.expect_end()
+
         types = prepared.parameter_types
         if len(values) != len(types):
             raise PostgresError(
@@ -176,13 +180,15 @@ class Connection:
             )
         binary = _expand_formats(parameter_formats, len(values), "parameters")
         self._session.check_allowed(prepared.statement)
+
         timezone = self._session.settings.timezone
-        parameters = {
-            str(number): decode_parameter(values[number - 1], types[number - 1], binary[number - 1], timezone)
-            for number in prepared.statement.parameters
-        }
+        parameters = {}
+        for number in prepared.statement.parameters:
+            index = number - 1
+            parameters[str(number)] = decode_parameter(values[index], types[index], binary[index], timezone)
+
         self._session.add_portal(name, Portal(prepared, parameters, result_formats))
-        self._channel.send(frame(b"2"))
+        self._channel.send(frame(b"2"))  # BindComplete
 
     def _handle_describe(self, reader: MessageReader) -> None:
         is_portal, name = _read_target(reader)

@@ -196,6 +196,7 @@ def _parse_time(text: str, name: str, timezone: str) -> object:
 def _unpack_value(data: bytes, name: str) -> object:
     if name in _NUMBER_FORMATS:
         return struct.unpack(_NUMBER_FORMATS[name], data)[0]
+
     match name:
         case "bytea":
             return data

@@ -12,6 +12,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -74,6 +75,13 @@ class Portal:
     is_done: bool = False
 
 
+class _Savepoint(NamedTuple):
+    """The state that ROLLBACK TO restores. Clients cannot write data, so it consists of the settings."""
+
+    name: str | None
+    setting_changes: SettingChanges
+
+
 class Session:
     """The state of a client that has signed in.
 
@@ -95,7 +103,7 @@ class Session:
         self._snapshot: InternalSnapshot | None = None
         self._prepared: dict[str, PreparedStatement] = {}
         self._portals: dict[str, Portal] = {}
-        self._savepoints: list[tuple[str | None, SettingChanges]] = []
+        self._savepoints: list[_Savepoint] = []
 
     # Prepared statements and portals. Those with the empty name are replaced by the next one.
 
@@ -271,27 +279,31 @@ class Session:
     def _run_savepoint_command(self, statement: Statement) -> None:
         if self.status == _IDLE:
             raise PostgresError("25P01", f"{statement.kind.upper()} can only be used in transaction blocks")
+
         if statement.kind == "savepoint":
             _check_name(statement.name or "")
             if len(self._savepoints) >= SAVEPOINTS_MAX:
                 raise LimitError("the number of savepoints", SAVEPOINTS_MAX + 1, SAVEPOINTS_MAX, "release some")
-            self._savepoints.append((statement.name, self.settings.changes))
+            self._savepoints.append(_Savepoint(statement.name, self.settings.changes))
             return
-        positions = [index for index, (name, _) in enumerate(self._savepoints) if name == statement.name]
+
+        positions = [index for index, savepoint in enumerate(self._savepoints) if savepoint.name == statement.name]
         if not positions:
             raise PostgresError("3B001", f"savepoint {quote_value(statement.name)} does not exist")
+
+        newest = positions[-1]  # A savepoint hides earlier ones with the same name.
         if statement.kind == "release":
-            del self._savepoints[positions[-1] :]
+            del self._savepoints[newest:]
         else:
-            del self._savepoints[positions[-1] + 1 :]
-            self.settings.changes = self._savepoints[-1][1]
+            del self._savepoints[newest + 1 :]
+            self.settings.changes = self._savepoints[newest].setting_changes
             self.status = _IN_TRANSACTION
 
     def _release(self, statement: Statement) -> str:
         """Run DEALLOCATE, CLOSE or DISCARD, and return the end of its command tag."""
         match statement.kind, statement.name:
             case "deallocate", str(name):
-                self.get_prepared(name)
+                self.get_prepared(name)  # This raises an error for an unknown name.
                 self.forget_prepared(name)
                 return ""
             case "close", str(name):
@@ -304,6 +316,8 @@ class Session:
                 if self.status != _IDLE:
                     raise PostgresError("25001", "DISCARD ALL cannot run inside a transaction block")
                 self.settings.reset_all()
+
+        # Only the forms with ALL get here. They keep the unnamed prepared statement.
         if statement.kind != "deallocate":
             self.close_portals()
         if statement.kind != "close":

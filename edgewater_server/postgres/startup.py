@@ -48,6 +48,7 @@ class SignInRequest:
 
 def read_request(channel: Channel, tls: ssl.SSLContext) -> CancelRequest | SignInRequest:
     """Read what a new client wants. Raise PostgresError if it breaks the protocol or does not use TLS."""
+    # A client may ask for each kind of encryption once, and for none after TLS has started.
     offered = {_SSL_REQUEST, _GSS_REQUEST}
     while True:
         reader = MessageReader(channel.read_packet(STARTUP_BYTES_MAX))
@@ -61,10 +62,13 @@ def read_request(channel: Channel, tls: ssl.SSLContext) -> CancelRequest | SignI
         if code == _SSL_REQUEST:
             channel.start_tls(tls)
             offered.clear()
+
     if code == _CANCEL_REQUEST:  # Most drivers send it without TLS.
         return CancelRequest(reader.read_bytes(8))
-    if code >> 16 != _VERSION >> 16:
-        version = f"{code >> 16}.{code & 0xFFFF}"
+
+    major, minor = divmod(code, 1 << 16)
+    if major != _VERSION >> 16:
+        version = f"{major}.{minor}"
         raise PostgresError("0A000", f"unsupported frontend protocol {version}: server supports 3.0 to 3.0")
     if not channel.is_encrypted:
         raise PostgresError("28000", "this server requires TLS; connect with sslmode=verify-full")

@@ -47,13 +47,17 @@ def format_column(column: pa.Array, timezone: str) -> pa.Array:
         case "time":
             return map_values(to_microseconds(column), format_time, pa.string())
         case "interval":
-            return map_values(column, lambda parts: format_interval(parts[0], parts[1], parts[2] // 1000), pa.string())
+            return map_values(column, _format_arrow_interval, pa.string())
         case "bytea":
             return map_values(column, lambda value: "\\x" + value.hex(), pa.string())
         case "json":
             return pa.array(_format_nested(column, timezone), pa.string())
         case _:
             return column.cast(pa.string())
+
+
+def _format_arrow_interval(interval: pa.MonthDayNano) -> str:
+    return format_interval(interval.months, interval.days, interval.nanoseconds // 1000)
 
 
 def _format_floats(column: pa.Array) -> pa.Array:
@@ -83,10 +87,10 @@ def _format_nested(column: pa.Array, timezone: str) -> list[str | None]:
     elif pa.types.is_struct(kind):
         keys = [json.dumps(field.name, ensure_ascii=False) for field in kind]
         fields = [_format_json(field, timezone) for field in column.flatten()]
-        texts = [
-            "{" + ",".join(f"{key}:{field[row]}" for key, field in zip(keys, fields, strict=True)) + "}"
-            for row in range(len(column))
-        ]
+        texts = []
+        for row in range(len(column)):
+            pairs = (f"{key}:{field[row]}" for key, field in zip(keys, fields, strict=True))
+            texts.append("{" + ",".join(pairs) + "}")
     elif pa.types.is_map(kind):
         entries = column.cast(pa.list_(pa.struct([kind.key_field, kind.item_field])))
         key_column, value_column = entries.flatten().flatten()
@@ -94,7 +98,9 @@ def _format_nested(column: pa.Array, timezone: str) -> list[str | None]:
         items = [f"{key}:{value}" for key, value in zip(keys, _format_json(value_column, timezone), strict=True)]
         texts = ["{" + text + "}" for text in _join_items(entries, items)]
     else:
-        texts = [f"[{text}]" for text in _join_items(column, _format_json(column.flatten(), timezone))]
+        items = _format_json(column.flatten(), timezone)
+        texts = [f"[{text}]" for text in _join_items(column, items)]
+
     return [text if is_valid else None for text, is_valid in zip(texts, column.is_valid().to_pylist(), strict=True)]
 
 

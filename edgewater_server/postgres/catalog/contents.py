@@ -45,23 +45,28 @@ _UNDERSCORED = ("numeric", "date", "time", "timestamp", "timestamptz", "interval
 def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, str], schema: str) -> list[Relation]:
     """Return the relations `schema rows`, `type rows`, `table rows`, `column rows` and `setting rows`."""
     by_oid = _assign_oids(tables)
-    schemas = [(CATALOG_OID, "pg_catalog"), (MAIN_OID, schema), (13000, "information_schema")]
+    schema_rows = [(CATALOG_OID, "pg_catalog"), (MAIN_OID, schema), (13000, "information_schema")]
+    table_rows = []
+    for oid, table in by_oid.items():
+        kind = "v" if table.is_view else "r"
+        table_rows.append((oid, table.name, kind, len(table.schema)))
+
+    type_fields = {
+        "oid": int,
+        "size": int,
+        "element": int,
+        "array": int,
+        "name": str,
+        "sql": str,
+        "category": str,
+        "prefix": str,
+    }
+    column_fields = {"table": int, "name": str, "position": int, "type": int, "modifier": int}
     return [
-        _make_relation("schema", {"oid": int, "name": str}, schemas),
-        _make_relation(
-            "type",
-            dict.fromkeys(("oid", "size", "element", "array"), int)
-            | dict.fromkeys(("name", "sql", "category", "prefix"), str),
-            _list_types(),
-        ),
-        _make_relation(
-            "table",
-            {"oid": int, "name": str, "kind": str, "width": int},
-            [(oid, table.name, "v" if table.is_view else "r", len(table.schema)) for oid, table in by_oid.items()],
-        ),
-        _make_relation(
-            "column", {"table": int, "name": str, "position": int, "type": int, "modifier": int}, _list_columns(by_oid)
-        ),
+        _make_relation("schema", {"oid": int, "name": str}, schema_rows),
+        _make_relation("type", type_fields, _list_types()),
+        _make_relation("table", {"oid": int, "name": str, "kind": str, "width": int}, table_rows),
+        _make_relation("column", column_fields, _list_columns(by_oid)),
         _make_relation("setting", {"name": str, "value": str}, list(settings.items())),
     ]
 

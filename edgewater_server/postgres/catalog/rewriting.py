@@ -45,9 +45,12 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str],
     """
     for table in find_tables(query):
         _rewrite_table(table)
+
+    # Columns are named first, because their names come from the expressions that are replaced below.
     nodes = list(walk_syntax_tree(query))
     for node in nodes:
         name_columns(node, sql)
+
     for node in reversed(nodes):  # Children come before their parent, which may then copy them.
         if is_user_keyword(node, sql) or get_function_name(node) in USER_KEYWORDS:
             replace_node(node, make_string(user))
@@ -57,7 +60,8 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str],
             replace_node(node, make_call("current_schemas", *get_arguments(node), make_string(schema)))
         elif get_function_name(node) == "current_setting":
             # Table functions refuse subqueries as arguments, so the settings have to be constants.
-            names, values = (make_call("list_value", *map(make_string, part)) for part in (settings, settings.values()))
+            names = make_call("list_value", *map(make_string, settings))
+            values = make_call("list_value", *map(make_string, settings.values()))
             replace_node(node, make_call("find_setting", names, values, *get_arguments(node)))
         elif node.get("type") == "TABLE_FUNCTION":
             _rewrite_table_function(node)
@@ -65,6 +69,7 @@ def rewrite_query(query: Node, sql: str, user: str, settings: Mapping[str, str],
             _unnest_series(node)
         elif node.get("class") in _REWRITES:
             _REWRITES[node["class"]](node)
+
     _check_nesting(query, NESTED_MACROS_MAX)
     return format_query(query)
 

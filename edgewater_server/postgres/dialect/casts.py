@@ -31,6 +31,7 @@ def rewrite_cast(node: Node, context: Context) -> Node | None:
     value = node["child"]
     if node["try_cast"] or not context.read_spelling(node):
         return None  # TRY_CAST is DuckDB's own, and a cast without a place in the SQL is the parser's.
+
     if name == "float":
         return _cast_to_float(value, target, context)
     if name in ("decimal", "numeric"):
@@ -41,6 +42,7 @@ def rewrite_cast(node: Node, context: Context) -> Node | None:
         return _cast_to_bytes(value, context)
     if name.startswith("time") and re.match(r"time\w*\s*\(\s*[1245]", context.read_spelling(target)):
         raise PostgresError("0A000", "a time can be cast only to 0, 3 or 6 decimal places")
+
     target_type = context.find_type(node)
     if target_type in INTEGERS:
         return _cast_to_integer(value, target_type, context)

@@ -108,7 +108,7 @@ class Context:
             case "CONSTANT" if node["literal"]["kind"] in ("STRING", "NULL_LITERAL"):
                 return UNKNOWN
             case "CONSTANT" if node["literal"]["kind"] == "INTEGER" and len(node["literal"]["text"]) < 10:
-                return "INTEGER"
+                return "INTEGER"  # Nine digits always fit into 32 bits.
             case "PARAMETER":
                 return _name_value_type(self.values.get(node["identifier"]))
             case "COMPARISON" | "CONJUNCTION" | "BETWEEN":
@@ -121,6 +121,7 @@ class Context:
                 return self._describe_in_scope(node) if node["subquery_type"] == "SCALAR" else "BOOLEAN"
             case "CAST":
                 return _describe_expression(node | {"child": build("NULL")}, [])
+
         if any(operand["class"] in ("LAMBDA", "STAR") for operand in list_operands(node)):
             return self._describe_in_scope(node)
         return self._describe_call(node)

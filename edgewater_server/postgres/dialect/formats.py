@@ -176,6 +176,7 @@ def _rewrite_parsing(node: Node, context: Context) -> Node | None:
     text = _read_format(node, context)
     if text is None:
         return build(f"CAST(NULL AS {sql_type})")
+
     codes = ""
     for part in _split_time_format(text):
         pattern = (part["pattern"] or "").upper()
@@ -188,12 +189,13 @@ def _rewrite_parsing(node: Node, context: Context) -> Node | None:
     codes = re.sub("%TZH(:?%TZM)?", "%z", codes)
     if "%y" not in codes.lower():
         raise _build_format_error(text, "it has no year")
+
     value = build("CAST(x AS VARCHAR)", x=get_arguments(node)[0])
     if "%I" in codes and "%p" not in codes:  # PostgreSQL then takes 12 for midnight.
         value = build("x || ' AM'", x=value)
         codes += " %p"
     time = build("strptime(x, format)", x=value, format=codes)
-    if "%y" in codes:
+    if "%y" in codes:  # The year 69 is 2069 for PostgreSQL, but 1969 for strptime.
         time = build("CASE WHEN year(t) = 1969 THEN t + INTERVAL '100 years' ELSE t END", t=time)
     return build(f"CAST(t AS {sql_type})", t=time)
 

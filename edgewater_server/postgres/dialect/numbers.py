@@ -137,16 +137,19 @@ def _widen_reals(node: Node, context: Context) -> None:
 def _rewrite_arithmetic(node: Node, context: Context) -> Node | None:
     if len(get_arguments(node)) != 2:
         return None
+
     _widen_reals(node, context)
     operator = get_function_name(node)
     left, right = get_arguments(node)
     types = [context.find_type(left), context.find_type(right)]
+
     if operator == "/" and "INTERVAL" in types:
         return None
     if operator == "-" and TIMESTAMPTZ in types and "INTERVAL" not in types:
         return subtract_times(left, right)
     if types == ["DATE", "DATE"]:
         return _narrow_integer(node, context)
+
     scales = [scale for scale in map(get_scale, types) if scale is not None]
     if len(scales) < 2 or all(sql_type in INTEGERS for sql_type in types):
         # `//` divides floats like `/`, but fails for a divisor of 0.
@@ -158,12 +161,15 @@ def _rewrite_arithmetic(node: Node, context: Context) -> Node | None:
         factor = f"1e{max(scales)}"
         quotient = build(f"round(CAST(a AS DOUBLE) * {factor}) // round(CAST(b AS DOUBLE) * {factor})", a=left, b=right)
         return mark_inexact(quotient) | {_QUOTIENT: True}
+
     scale = sum(scales) if operator == "*" else max(scales)
     if scale <= _EXACT_SCALE_MAX:
         if operator != "*":
             return None
         # DuckDB keeps a product within 18 digits if its factors are, which the epoch in milliseconds exceeds.
-        return cast_to_scale(build("a * b", a=cast_to_scale(left, scales[0]), b=right), scale)
+        wide_left = cast_to_scale(left, scales[0])
+        return cast_to_scale(build("a * b", a=wide_left, b=right), scale)
+
     operator = operator.replace("/", "//")
     return mark_inexact(build(f"CAST(a AS DOUBLE) {operator} CAST(b AS DOUBLE)", a=left, b=right))
 
@@ -180,6 +186,7 @@ def _rewrite_rounding(node: Node, context: Context) -> Node | None:
     name = get_function_name(node)
     if not get_arguments(node):
         return None
+
     number, *places = get_arguments(node)
     sql_type = context.find_type(number)
     if sql_type in FLOATS and not places:
@@ -193,10 +200,12 @@ def _rewrite_rounding(node: Node, context: Context) -> Node | None:
     if number.get(_QUOTIENT) and name in ("floor", "ceil", "ceiling"):
         # This is how tools group by time. It needs no correction, and 15 digits would lose the microseconds.
         return cast_to_scale(make_call(name, number), 0)
+
     if get_scale(sql_type) is None:
         return None
     if any(context.is_null(place) for place in places):
         return build("CAST(NULL AS DECIMAL)")
+
     scale = _read_places(places, context)
     if name == "round" and scale is not None:
         digits = format_digits(number, sql_type) if is_inexact(sql_type) else number

@@ -60,17 +60,20 @@ def infer_from_place(node: Node, context: Context) -> None:
         _infer_list(node, context)
     if not any(_is_open(operand, context) for operand in list_operands(node)):
         return
+
     name = get_function_name(node)
     if name in _SAME_TYPE_FUNCTIONS:
         _infer_arguments(name, get_arguments(node), context)
     elif name:
         arguments = get_arguments(node)
-        for argument, sql_type in zip(arguments, _SIGNATURES.get((name, len(arguments)), ()), strict=False):
+        signature = _SIGNATURES.get((name, len(arguments)), ())
+        for argument, sql_type in zip(arguments, signature, strict=False):
             _assign(argument, sql_type, context)
     elif node["class"] in ("COMPARISON", "BETWEEN") or node["type"] in _SAME_TYPE_OPERATORS:
         _share_type(list_operands(node), context)
     elif node["class"] == "CASE":
-        _share_type([node["else_expr"], *(check["then_expr"] for check in node["case_checks"])], context)
+        results = [check["then_expr"] for check in node["case_checks"]]
+        _share_type([node["else_expr"], *results], context)
         for check in node["case_checks"]:
             _assign(check["when_expr"], "BOOLEAN", context)
     elif node["class"] == "CONJUNCTION" or node["type"] == "OPERATOR_NOT":

@@ -129,18 +129,22 @@ class _Rewriter:
         for cte in query["cte_map"]["map"]:
             self._visit_cte(cte, Scope(outer, list(ctes)))
             ctes.append(cte)
+
         table = query.get("from_table")
         if table is not None:
             self._visit_table(table, Scope(outer, ctes))
+
         branches = []
         for child in query.get("children", ()):
             branches += self._visit_query(child, Scope(outer, ctes))
         if self._is_postgresql:
             self._align_branches(branches)
+
         scope = Scope(outer, ctes, table)
         for item in query.get("select_list", ()):
             self._visit_expression(item, scope)
             scope.aliases[item["alias"].lower()] = item
+
         visited = ("cte_map", "from_table", "children", "select_list")
         clauses = {key: value for key, value in query.items() if key not in visited}
         for expression in list_operands(clauses):
@@ -224,6 +228,7 @@ class _Rewriter:
         replacement = rule(node, context) if rule else None
         if not self._is_postgresql:
             return replacement
+
         self._is_changed = True  # A rule may have changed an operand.
         match node["class"]:
             case "CAST":
