@@ -214,7 +214,7 @@ def _refuses_deployment_topics(
                 connection.publish(topics.REPORTED_TOPIC_PREFIX + device, b"")
                 answer = _wait_for_event(events, lambda event: isinstance(event, (SendQueueReady, Disconnected)))
                 return bool(connection.refused) or isinstance(answer, Disconnected)
-            if isinstance(event, Disconnected) and event.reason.startswith("subscription to"):
+            if isinstance(event, Disconnected) and event.connection.subscription_refused:
                 return True
     return False
 

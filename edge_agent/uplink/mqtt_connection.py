@@ -199,6 +199,8 @@ class UplinkConnection:
 
         self.connect_refused = False
         """Whether the broker has answered CONNECT with an error."""
+        self.subscription_refused = False
+        """Whether the broker has refused the subscription to the device's own topic."""
         self.was_rejected = False
         """Whether the connection reached a server, which costs a handshake, and has ended without being accepted."""
         self.refused = ""
@@ -417,6 +419,7 @@ class UplinkConnection:
             refused = next((str(reason) for reason in reasons if reason.is_failure), "")
             self._deliver(SubscriptionResult(self, mid, refused))
         elif any(reason.is_failure for reason in reasons):
+            self.subscription_refused = True
             advice = advice_for_reason_code(reasons[0].value)
             self._disconnect_reason = f"subscription to {self._topic} refused: {reasons[0]}; {advice}"
             client.disconnect()

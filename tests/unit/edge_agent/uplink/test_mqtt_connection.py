@@ -173,6 +173,7 @@ def test_denied_acknowledgement_topic_ends_the_connection(bench: Bench) -> None:
     event = bench.event()
     assert isinstance(event, Disconnected)
     assert "subscription to edgewater/ack/d refused" in event.reason
+    assert event.connection.subscription_refused
 
 
 @contextlib.contextmanager
