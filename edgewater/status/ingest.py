@@ -53,8 +53,13 @@ class SourceStatus(Status):
     dead_letters_dropped: Count = 0
     failed_appends: Count = 0
 
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether the service is not ready because of its connection to a broker or to the log."""
+        return self.ready is False and not self.waiting_for
+
     def describe_blocker(self) -> str:
-        if self.ready is False and not self.waiting_for:
+        if self.is_disconnected:
             return f"MQTT {self.mqtt}, log {self.log}"
         return super().describe_blocker()
 

@@ -48,6 +48,8 @@ class IngestStatus(TypedDict):
     partitions: dict[int, PartitionProgress]
     problems: ProblemList
     """It has the problems of devices only if the devices are listed."""
+    disconnected: NotRequired[list[str]]
+    """The bridges and mapping services that lack a connection to a broker or to the log."""
     gaps: NotRequired[list[str]]
     """On a cluster, the ways of data about which no service reports."""
     shards: NotRequired[str]
@@ -81,6 +83,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         "bridges": report["bridges"],
         "devices": read_presence_list(stack) if needs_devices else {"at": report["at"], "known": 0, "devices": []},
         "partitions": partitions,
+        "disconnected": [name for name, source in stack.select(SourceStatus).items() if source.is_disconnected],
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
@@ -165,7 +168,7 @@ def list_disconnected_services(document: IngestStatus) -> list[str]:
     services = _list_ingest_processes(document)
     disconnected = set()
     for service in services:
-        if service["state"] != "running" or service["detail"].startswith("MQTT"):
+        if service["state"] != "running" or service["name"] in document.get("disconnected", ()):
             disconnected.add(service["name"])
     for bridge in document["bridges"]:
         if any(broker["state"] != "connected" for broker in bridge["brokers"]):
