@@ -98,6 +98,8 @@ def _run(arguments: argparse.Namespace) -> int:
             return 0
 
     if arguments.json:
+        for device in devices:
+            device.pop("trouble_cause", None)  # It is not among the documented keys.
         print_json(devices)
         return 0
 

@@ -56,6 +56,7 @@ from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingR
 from starlette.routing import Route
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
+from edgewater.protocol.fixed_phrases import is_pause
 from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
 from edgewater_server.console.access.security_middleware import SecurityMiddleware
@@ -320,7 +321,10 @@ class ConsoleApp:
         now_us = int(datetime.now(UTC).timestamp() * 1e6)
         assert self._commits is not None, "the snapshot has opened the lake"
         clock = self._commits.coordinator.assess_clock(now_us)
-        tables = [table.to_json(now_us) for table in describe_tables(snapshot, clock)]
+        tables = [
+            table.to_json(now_us) | {"is_paused": is_pause(table.status.problem)}
+            for table in describe_tables(snapshot, clock)
+        ]
         return JSONResponse({"jobs": jobs, "tables": tables, "letters": group_dead_letters(snapshot)})
 
     def _get_dead_letter(self, request: Request) -> Response:

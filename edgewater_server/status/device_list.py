@@ -6,8 +6,9 @@ from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import NotRequired, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
+from edgewater.protocol.health_reports import get_failing_function, split_problems
 from edgewater.text.name_patterns import FLOOD_NAMES_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
@@ -28,6 +29,8 @@ class ListedDevice(TypedDict):
     readings: list[str]
     silent: bool
     trouble: str
+    trouble_cause: NotRequired[Literal["alarm", "function"]]
+    """For the console only: "alarm" if open alarms are all the trouble, or "function" if a function fails."""
     more_readings: NotRequired[int]
     """The number of names that the console has left out of `readings`."""
     agent_version: NotRequired[str]
@@ -82,6 +85,8 @@ def device_list(
                 "trouble": _describe_trouble(live, alarms.get(name)),
             }
         )
+        if cause := _classify_trouble(live, has_alarms=name in alarms):
+            devices[-1]["trouble_cause"] = cause
         if live is not None and live["agent_version"]:
             devices[-1]["agent_version"] = live["agent_version"]
     _sort_by_relevance(devices, live_devices)
@@ -105,6 +110,16 @@ def _sort_by_relevance(devices: list[ListedDevice], live_devices: Mapping[str, D
         return not entry["silent"], not entry["trouble"], is_flood, -(entry["seen_at"] or 0)
 
     devices.sort(key=rank_device)
+
+
+def _classify_trouble(live: DeviceStats | None, *, has_alarms: bool) -> Literal["alarm", "function"] | None:
+    if live is None or not _describe_problem(live):
+        return "alarm" if has_alarms else None
+    if live["silent"] or live["ended"]:
+        return None
+
+    has_failing_function = any(get_failing_function(problem) for problem in split_problems(live["problem"]))
+    return "function" if has_failing_function else None
 
 
 def _describe_trouble(live: DeviceStats | None, alarms: tuple[int, str] | None) -> str:

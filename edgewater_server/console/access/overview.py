@@ -19,7 +19,7 @@ def build_limited_overview(
     full: Overview | EmptyOverview, devices: Sequence[ListedDevice], open_alarms: Sequence[Mapping[str, Any]]
 ) -> dict[str, Any]:
     """Return the overview of a viewer who sees these devices and alarms."""
-    troubled = [device for device in devices if device["trouble"] and not device["trouble"].startswith("open alarm")]
+    troubled = [device for device in devices if device["trouble"] and device.get("trouble_cause") != "alarm"]
     silent = sum(device["silent"] for device in devices)
 
     return {

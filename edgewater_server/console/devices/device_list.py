@@ -183,7 +183,10 @@ def _get_visible_device(cached: _CachedDeviceList, name: str, visible: frozenset
     # The text of an error is like a log: that of a gateway can name any of its children.
     stats = cached.stats.get(name)
     if stats is not None and stats["problem"]:
-        return device | {"trouble": device["trouble"].replace(stats["problem"], "reports a problem", 1)}
+        device = device.copy()
+        device["trouble"] = device["trouble"].replace(stats["problem"], "reports a problem", 1)
+        if device.get("trouble_cause") == "function":
+            del device["trouble_cause"]
     return device
 
 

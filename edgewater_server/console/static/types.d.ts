@@ -93,6 +93,7 @@ declare namespace Api {
     more_readings?: number;
     silent: boolean;
     trouble: string;
+    trouble_cause?: "alarm" | "function";
     register?: Record<string, string>;
   }
   interface DeviceList {
@@ -503,6 +504,7 @@ declare namespace Api {
     refresh: string;
     queries_see: string;
     problem: string;
+    is_paused: boolean;
     warnings: string[];
     notes: string[];
     waiting_for: string[];

@@ -17,8 +17,8 @@ const DEFAULT_JOB = "readings";
 const KINDS = { view: "view", batch: "step", keyed: "stored or key= step", stored: "stored", final: "final" };
 
 /** @param {Api.JobTable} table */
-function getProblemKind({ problem }) {
-  return problem.startsWith("paused") ? "paused" : "failing";
+function getProblemKind(table) {
+  return table.is_paused ? "paused" : "failing";
 }
 
 /** @param {Api.Backfill} backfill */

@@ -98,7 +98,7 @@ function Functions({ device }) {
  * @param {{ device: Api.Device }} props
  */
 function DeviceTracebacks({ device }) {
-  const isFailing = /\bfunction .+: /.test(device.trouble) || device.functions.some((item) => item.last_error);
+  const isFailing = device.trouble_cause === "function" || device.functions.some((item) => item.last_error);
   const isAutomatic = isFailing && !device.heard?.send_interval_s;
   const canAnswer = hasKnownAgent(device) || (isFailing && !gateway);
   return canAnswer && html`<${Tracebacks} device=${id} isAutomatic=${isAutomatic} />`;

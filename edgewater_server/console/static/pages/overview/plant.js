@@ -63,14 +63,14 @@ export function OpenAlarms({ overview }) {
 }
 
 /** @param {Api.Problem} problem */
-function getProblemUrl({ device, job, level, text }) {
+function getProblemUrl({ device, job, level }) {
   if (device) {
     return getDeviceUrl(device);
   }
   if (job) {
     return "jobs.html";
   }
-  return level === "warn" || text.endsWith("edgewater devices") ? TROUBLE_URL : null;
+  return level === "warn" ? TROUBLE_URL : null;
 }
 
 /** @param {Api.Problem} problem */
@@ -98,7 +98,7 @@ export function NeedsAttention({ problems, alarms, troubled }) {
   /** @type {Api.Problem[]} */
   const others = troubled.devices
     .filter(({ device }) => !named.has(device))
-    .filter(({ device, trouble }) => !(inAlarm.has(device) && trouble.startsWith("open alarm")))
+    .filter(({ device, trouble_cause: cause }) => !(inAlarm.has(device) && cause === "alarm"))
     .map(({ device, register, trouble }) => ({
       level: "warn",
       title: register?.name || device,

@@ -71,6 +71,21 @@ def test_device_needs_attention_while_it_has_an_open_alarm_even_if_acknowledged(
         ("hot", "open alarm: too hot and 1 more"),
         ("seen", "open alarm: warm"),
     ]
+    assert [device.get("trouble_cause") for device in listed["devices"][:4]] == [None, "alarm", "alarm", None]
+
+
+@pytest.mark.parametrize(
+    ("problem", "cause"),
+    [("the disk is full | function weigh: OSError", "function"), ("open alarm: a text of the device", None)],
+)
+def test_cause_of_a_reported_problem_is_a_function_only_if_one_fails(tmp_path, problem, cause):
+    scale = {"device": "scale", "seen_at": START.timestamp(), "rows": 1, "silent": False, "problem": problem}
+    StatusFile(tmp_path / "run", "bridge-devices").write(DevicesStatus(known=1, devices=[scale]))
+    StatusFile(tmp_path / "run", "bridge").write(BridgeStatus(ready=True, state="running"))
+
+    [listed], _ = device_list.device_list(tmp_path)
+
+    assert (listed["trouble"], listed.get("trouble_cause")) == (problem, cause)
 
 
 def test_list_that_was_slow_to_build_states_its_age_and_is_replaced_within_90_s(tmp_path, monkeypatch):
