@@ -10,7 +10,7 @@ from datetime import datetime
 from edgewater.errors import RejectError, RetryError, quote_value
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from lake.snapshot_files import TableVersion
-from lake.timestamps import parse_point_in_time, parse_timestamp
+from lake.timestamps import MissingZoneError, parse_point_in_time, parse_timestamp
 from lake.transaction_log.log_state import LogState, PublishedSnapshot, TableState
 
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
@@ -29,9 +29,9 @@ def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
         return parse_point_in_time(text, us_to_datetime(now_us))
     except OverflowError:
         raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
-    except RejectError as error:
-        if "time zone" in str(error):
-            raise
+    except MissingZoneError:
+        raise
+    except RejectError:
         raise RejectError(
             f"{quote_value(text)} is not a transaction number or a time; write a number, "
             "a time like 2026-01-01T00:00Z, or "

@@ -11,6 +11,7 @@ from edgewater.system.zone_rules import load_zone
 from edgewater.text.durations import match_duration
 
 __all__ = [
+    "MissingZoneError",
     "format_time_option",
     "parse_point_in_time",
     "parse_time_option",
@@ -23,6 +24,10 @@ _AGO = re.compile(r"\sago$", re.IGNORECASE)
 _DAYS_AGO = {"today": 0, "yesterday": 1}
 
 
+class MissingZoneError(RejectError):
+    """A time is well formed, but has no time zone."""
+
+
 def parse_timestamp(value: datetime | str) -> datetime:
     """Convert a datetime or an ISO 8601 string to UTC. Raise RejectError if it is invalid or has no time zone."""
     if isinstance(value, str):
@@ -31,7 +36,7 @@ def parse_timestamp(value: datetime | str) -> datetime:
         except ValueError:
             raise RejectError(f"{quote_value(value)} is not a time; write it like 2026-01-01T00:00Z") from None
     if value.tzinfo is None:
-        raise RejectError(
+        raise MissingZoneError(
             f"{value.isoformat()} has no time zone; add one: {value.isoformat()}Z as text, or tzinfo=datetime.UTC"
         )
     return value.astimezone(UTC)

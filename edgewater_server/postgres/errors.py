@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
-from lake.query.errors import QueryTooLargeError
+from lake.query.errors import QueryTimeoutError, QueryTooLargeError, UnknownColumnError
 
 __all__ = ["PostgresError", "add_sqlstate"]
 
 _CODES_BY_TEXT = {
     "there is no table": "42P01",
-    "there is no column": "42703",
     "there is no function": "42883",
     "a query is one SELECT": "0A000",
-    "the query took longer": "57014",
     "Parser Error": "42601",
     "Permission Error": "42501",
     "Out of Memory Error": "53200",
@@ -47,6 +45,10 @@ def add_sqlstate(error: EdgewaterError) -> PostgresError:
     """Return `error` with the code that PostgreSQL gives to the most similar error."""
     if isinstance(error, PostgresError):
         return error
+    if isinstance(error, UnknownColumnError):
+        return PostgresError("42703", str(error))
+    if isinstance(error, QueryTimeoutError):
+        return PostgresError("57014", str(error))
     # The cause is DuckDB's error, which starts with its kind.
     texts = (str(error).removeprefix("the query failed: "), str(error.__cause__ or ""))
     by_text = (code for start, code in _CODES_BY_TEXT.items() if any(text.startswith(start) for text in texts))

@@ -22,8 +22,10 @@ __all__ = [
     "QueryCancelledError",
     "QueryTimeoutError",
     "QueryTooLargeError",
+    "UnknownColumnError",
     "build_timeout_error",
     "explain_query_error",
+    "find_unknown_column",
     "is_out_of_memory",
 ]
 
@@ -61,6 +63,14 @@ class QueryTooLargeError(RejectError):
     """A query needs more memory or temporary disk space than it is allowed. Query less at once, or raise the limit."""
 
 
+class UnknownColumnError(RejectError):
+    """A query names a `column` that its tables do not have, or do not have yet."""
+
+    def __init__(self, message: str, column: str = "") -> None:
+        super().__init__(message)
+        self.column = column
+
+
 def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
     # Most limits are fixed, as those of the console's pages are, so no option is named by default.
     remedy = f", aggregate, or allow more ({limits.timeout_option})" if limits.timeout_option else ""
@@ -70,6 +80,14 @@ def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
 def is_out_of_memory(reason: str) -> bool:
     """Return True if DuckDB's `reason` says that it ran out of memory or temporary disk space."""
     return reason.lstrip().startswith(("Out of Memory Error", "std::bad_alloc"))
+
+
+def find_unknown_column(reason: str) -> str:
+    """Return the column that does not exist according to DuckDB's `reason`, or "" for any other failure."""
+    if match := _UNKNOWN_QUALIFIED_COLUMN.search(reason):
+        return match[2]
+    match = _UNKNOWN_COLUMN.search(reason)
+    return match[1] if match else ""
 
 
 def explain_query_error(
@@ -120,10 +138,8 @@ def _explain_failure(
     if match := _UNKNOWN_TABLE.search(reason):
         hint = _suggest_name(match[1], relations)
         return f"there is no table {match[1]}{hint}{position}\ntables: {_format_names(sorted(relations))}"
-    if match := _UNKNOWN_QUALIFIED_COLUMN.search(reason):
-        return _explain_unknown_column(match[2], _find_relevant_columns(sql, relations), position, names)
-    if match := _UNKNOWN_COLUMN.search(reason):
-        return _explain_unknown_column(match[1], _find_relevant_columns(sql, relations), position, names)
+    if column := find_unknown_column(reason):
+        return _explain_unknown_column(column, _find_relevant_columns(sql, relations), position, names)
 
     if match := _UNSIGNED_OVERFLOW.search(reason):
         return f"the UHUGEINT {match[1]} is too large for a signed number of 128 bits; cast it to VARCHAR or DOUBLE"

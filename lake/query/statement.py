@@ -142,8 +142,10 @@ class Statement:
         from lake.query.errors import (
             QueryCancelledError,
             QueryTooLargeError,
+            UnknownColumnError,
             build_timeout_error,
             explain_query_error,
+            find_unknown_column,
             is_out_of_memory,
         )
 
@@ -160,7 +162,12 @@ class Statement:
                 columns[view] = [column.name for column in relation.columns]
         list_readings = next((relation.names for relation in self._relations if relation.names is not None), tuple)
         message = explain_query_error(reason, self._sql, columns, list_readings, self._limits.memory_option)
-        return QueryTooLargeError(message) if is_out_of_memory(reason) else RejectError(message)
+
+        if is_out_of_memory(reason):
+            return QueryTooLargeError(message)
+        if unknown_column := find_unknown_column(reason):
+            return UnknownColumnError(message, unknown_column)
+        return RejectError(message)
 
 
 class FileStatement(Statement):

@@ -16,7 +16,8 @@ import msgspec
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
+from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError, UnknownColumnError
+from lake.timestamps import MissingZoneError
 
 from .parameters import Parameter
 
@@ -47,6 +48,7 @@ NOTE_KEY = b"edgewater.note"
 SNAPSHOT_KEPT_S = 3600.0
 """The longest time for which the console keeps a snapshot. The lake keeps its files for as long."""
 
+_COLUMN_CHARACTERS_MAX = 1000
 _ERROR_CLASSES: dict[str, type[EdgewaterError]] = {
     kind.__name__: kind
     for kind in (QueryCancelledError, QueryTimeoutError, QueryTooLargeError, RejectError, RetryError, StopError)
@@ -122,6 +124,9 @@ class _Error(msgspec.Struct, omit_defaults=True):
     error: str
     kind: str
     limit: tuple[str, int | float, int | float] | None = None
+    # These refine a RejectError. They are not values of `kind`, which older clients would take for a StopError.
+    unknown_column: str = ""
+    is_zone_missing: bool = False
 
 
 def encode_request(command: Command) -> bytes:
@@ -159,7 +164,8 @@ def encode_error(error: EdgewaterError) -> bytes:
     """Return `error` as JSON, with its message and class."""
     kind = next((name for name, kind in _ERROR_CLASSES.items() if isinstance(error, kind)), "StopError")
     limit = (error.name, error.value, error.limit) if isinstance(error, LimitError) else None
-    return msgspec.json.encode(_Error(str(error), kind, limit))
+    unknown_column = error.column[:_COLUMN_CHARACTERS_MAX] if isinstance(error, UnknownColumnError) else ""
+    return msgspec.json.encode(_Error(str(error), kind, limit, unknown_column, isinstance(error, MissingZoneError)))
 
 
 def decode_error(data: bytes) -> EdgewaterError | None:
@@ -168,6 +174,12 @@ def decode_error(data: bytes) -> EdgewaterError | None:
         sent = msgspec.json.decode(data, type=prepare_type(_Error))
     except DECODE_ERRORS:
         return None
+
+    if sent.unknown_column:
+        return UnknownColumnError(sent.error, sent.unknown_column)
+    if sent.is_zone_missing:
+        return MissingZoneError(sent.error)
+
     error = _ERROR_CLASSES.get(sent.kind, StopError)() if sent.limit is None else LimitError(*sent.limit, "")
     error.args = (sent.error,)
     return error

@@ -23,6 +23,7 @@ from lake.derived.result_types import find_storable_columns
 from lake.derived.sources import Source, describe_missing, describe_source, describe_table
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, open_in_memory_session
+from lake.query.errors import UnknownColumnError
 from lake.query.snapshot_planner import SnapshotPlanner
 from lake.query.syntax.bucket_calls import has_local_buckets
 from lake.query.syntax.sql_parser import name_sql_types
@@ -156,7 +157,7 @@ class QueryChecker:
         try:
             schema = self._bind(name, query.text, reads)
         except RejectError as error:
-            may_heal = "there is no column" in str(error) and not all(map(self._is_complete, reads))
+            may_heal = isinstance(error, UnknownColumnError) and not all(map(self._is_complete, reads))
             if is_fixed or (plan is not None and not may_heal):
                 raise
             schema = None

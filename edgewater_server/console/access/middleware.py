@@ -17,6 +17,8 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 from edgewater_server.console.busy_error import BusyError
 from edgewater_server.console.json_response import send_json
+from lake.query.errors import UnknownColumnError
+from lake.timestamps import MissingZoneError
 
 from .visible_devices import VisibleDevices
 
@@ -84,8 +86,8 @@ class LimitedViewerMiddleware:
 
 
 def may_reveal(error: Exception) -> bool:
-    """Return True if the error is about the request. Subclasses, such as that for damaged files, are about the lake."""
-    return type(error) in (RejectError, LimitError, BusyError)
+    """Return True if the error is about the request. Other subclasses, as for damaged files, are about the lake."""
+    return type(error) in (RejectError, LimitError, BusyError, MissingZoneError, UnknownColumnError)
 
 
 def conceal_error(error: Exception) -> str:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime
 
 import pytest
 
 from edgewater.errors import RejectError, StopError
-from lake.remote.messages import Query, decode_request, encode_request
+from lake.query.errors import UnknownColumnError
+from lake.remote.messages import Query, decode_error, decode_request, encode_error, encode_request
 from lake.remote.parameters import Parameter, decode_parameters
+from lake.timestamps import MissingZoneError
 
 
 def test_request_of_version_1_is_understood() -> None:
@@ -54,3 +57,12 @@ def test_malformed_parameter_is_rejected(parameter: Parameter) -> None:
 def test_argument_that_json_cannot_hold_is_rejected() -> None:
     with pytest.raises(RejectError, match="cannot be sent"):
         encode_request(Query("SELECT '\ud800'"))
+
+
+@pytest.mark.parametrize("error", [UnknownColumnError("any text", "level"), MissingZoneError("any text")])
+def test_refined_rejection_keeps_its_type_and_is_a_reject_error_for_older_clients(error):
+    encoded = encode_error(error)
+    decoded = decode_error(encoded)
+
+    assert (type(decoded), str(decoded), vars(decoded)) == (type(error), "any text", vars(error))
+    assert json.loads(encoded)["kind"] == "RejectError"

@@ -4,8 +4,10 @@ import asyncio
 from collections import Counter
 from types import SimpleNamespace
 
-from edgewater_server.console.access.middleware import PENDING_MAX, RUNNING_MAX, LimitedViewerMiddleware
+from edgewater_server.console.access.middleware import PENDING_MAX, RUNNING_MAX, LimitedViewerMiddleware, may_reveal
 from lake.devices.selector import parse_selector
+from lake.query.errors import QueryTooLargeError, UnknownColumnError
+from lake.timestamps import MissingZoneError
 from tests.support.wait import DEADLINE_S
 
 
@@ -44,3 +46,9 @@ def test_viewer_with_too_many_requests_is_refused_and_delays_nobody_else() -> No
 
     asyncio.run(asyncio.wait_for(run(), DEADLINE_S))
     assert (started["oak"], statuses) == (PENDING_MAX + 1, [429])
+
+
+def test_limited_viewer_is_told_of_an_unknown_column_or_a_missing_zone():
+    assert may_reveal(UnknownColumnError("any text", "level"))
+    assert may_reveal(MissingZoneError("any text"))
+    assert not may_reveal(QueryTooLargeError("any text"))
