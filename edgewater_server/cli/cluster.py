@@ -71,6 +71,9 @@ def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
 
 def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
     """Return the cluster's status document (see `status/cluster.py`). Raise StopError if no node responds in time."""
+    from stream_jobs.kafka_client.kafka_python import RequestFailedError
+    from stream_jobs.kafka_client.reachability import UnreachableError
+
     deadline_s = time.monotonic() + _TIMEOUT_S
     while True:
         try:
@@ -78,9 +81,9 @@ def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
         except RetryError as error:
             # kafka-python picks any node that it knows, including one that has just stopped.
             if time.monotonic() > deadline_s:
-                if str(error).startswith("the log at "):
+                if isinstance(error, UnreachableError):
                     raise StopError(str(error)) from None  # It has the cause and the setting already.
-                reason = str(error).partition("; the log at bootstrap_servers")[0]
+                reason = error.reason if isinstance(error, RequestFailedError) else str(error)
                 raise StopError(
                     f"the log at {connection.bootstrap_servers} does not answer: {reason}; start enough of its nodes, "
                     "or give --bootstrap-servers or --dir of another cluster"

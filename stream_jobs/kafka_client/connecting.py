@@ -16,7 +16,13 @@ from stream_jobs.kafka_connection import KafkaConnection
 
 from .kafka_python import KafkaConnectionManager, KafkaNetClient, NetworkSelector, kafka_errors, translate_error
 from .kafka_python_internals import close_socket, deliver_last_response
-from .reachability import fetch_sasl_mechanisms, probe_advertised_nodes, probe_servers, server_uses_tls
+from .reachability import (
+    UnreachableError,
+    fetch_sasl_mechanisms,
+    probe_advertised_nodes,
+    probe_servers,
+    server_uses_tls,
+)
 
 __all__ = ["BOOTSTRAP_TIMEOUT_MS", "RECONNECT_BACKOFF_MAX_MS", "as_connection", "create_client"]
 
@@ -168,7 +174,7 @@ def _explain_refusal(
             f"{server} requires a SASL login ({', '.join(mechanisms)}); set {name('sasl_username')} and a password"
         )
     if not has_answered and context is None and server_uses_tls(connection):
-        return RetryError(
+        return UnreachableError(
             f"{server} requires TLS; set identity to the folder with a certificate, or turn TLS on with "
             f"{name('security_protocol')}"
         )

@@ -63,6 +63,7 @@ __all__ = [
     "OffsetAndMetadata",
     "OffsetSpec",
     "OffsetTimestamp",
+    "RequestFailedError",
     "ResourcePattern",
     "ResourceType",
     "TopicPartition",
@@ -82,6 +83,14 @@ class LogChangedError(FencedError):
 
 class MessageTooLargeError(StopError):
     """The log's size limit is lower than the settings say. Sending the record again cannot help."""
+
+
+class RequestFailedError(RetryError):
+    """A request to the log has failed. `reason` is the message without its advice, for callers that give their own."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"{reason}; the log at bootstrap_servers does not answer as it should, trying again")
+        self.reason = reason
 
 
 _FATAL_ERRORS = (
@@ -108,7 +117,7 @@ def translate_error(error: Exception, action: str) -> RetryError | StopError:
         )
     if isinstance(error, _FATAL_ERRORS):
         return StopError(f"{text}; check the log's permissions and settings")
-    return RetryError(f"{text}; the log at bootstrap_servers does not answer as it should, trying again")
+    return RequestFailedError(text)
 
 
 @contextlib.contextmanager

@@ -22,7 +22,14 @@ from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca, is_
 from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = ["fetch_sasl_mechanisms", "probe_advertised_nodes", "probe_servers", "server_uses_tls"]
+__all__ = [
+    "InvalidServersError",
+    "UnreachableError",
+    "fetch_sasl_mechanisms",
+    "probe_advertised_nodes",
+    "probe_servers",
+    "server_uses_tls",
+]
 
 CONNECT_TIMEOUT_S = 2.0
 TLS_TIMEOUT_S = 5.0
@@ -35,6 +42,14 @@ _MECHANISM = re.compile(rb"\x00[\x01-\x14]([A-Z0-9_-]+)")
 _ADDRESS = re.compile(r"\[?([^\s/@\[\]]+?)\]?:([0-9]{1,5})")
 
 Address = tuple[str, int]
+
+
+class InvalidServersError(SettingsError):
+    """The bootstrap servers are not a list of addresses. The message quotes them."""
+
+
+class UnreachableError(RetryError):
+    """No connection to a server can be made. The message has the server, the cause and the setting to check."""
 
 
 def probe_servers(connection: KafkaConnection, context: ssl.SSLContext | None) -> None:
@@ -65,7 +80,9 @@ def _probe_until_one_answers(
         except RetryError as error:
             failure = error
         except (OSError, UnicodeError) as error:
-            failure = RetryError(f"{server} cannot be reached: {getattr(error, 'strerror', None) or error}; {advice}")
+            failure = UnreachableError(
+                f"{server} cannot be reached: {getattr(error, 'strerror', None) or error}; {advice}"
+            )
             failure.__cause__ = error
         else:
             return
@@ -78,7 +95,7 @@ def _parse_addresses(connection: KafkaConnection) -> list[Address]:
     for server in connection.bootstrap_servers.split(","):
         match = _ADDRESS.fullmatch(server.strip())
         if match is None or not 0 < int(match[2]) < 65536:
-            raise SettingsError(
+            raise InvalidServersError(
                 f"bootstrap_servers is {redact_url(connection.bootstrap_servers)!r}; write host:port,..."
             )
         addresses.append((match[1], int(match[2])))
@@ -91,22 +108,22 @@ def _probe_tls(
     try:
         secure = start_tls(plain, context, host, TLS_TIMEOUT_S)
     except (OSError, ValueError) as error:
-        raise RetryError(f"{server} cannot be reached over TLS: {_explain(connection, error)}") from error
+        raise UnreachableError(f"{server} cannot be reached over TLS: {_explain(connection, error)}") from error
     with contextlib.closing(secure):
         try:
             secure.sendall(_API_VERSIONS)
             if secure.recv(1):
                 return
         except ssl.SSLError as error:
-            raise RetryError(f"{server} cannot be reached over TLS: {_explain(connection, error)}") from error
+            raise UnreachableError(f"{server} cannot be reached over TLS: {_explain(connection, error)}") from error
         except ConnectionError:
             pass
     if not connection.identity:
-        raise RetryError(
+        raise UnreachableError(
             f"{server} closed the connection after the TLS handshake; check the port, and set "
             f"{connection.name_setting('identity')} if it requires a client certificate"
         )
-    raise RetryError(
+    raise UnreachableError(
         f"{server} closed the connection after receiving our certificate; set identity to that of a service "
         "(common name service:...), and check the log's own standard error"
     )

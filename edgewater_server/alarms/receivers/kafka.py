@@ -14,7 +14,8 @@ from edgewater.tls.certificate_names import LOG_SERVICE
 from edgewater_server.alarms.definition.config_types import Receiver, fill_template, sanitize_field
 from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 from stream_jobs.kafka_client.connecting import create_client
-from stream_jobs.kafka_client.kafka_python import KafkaProducer, kafka_errors
+from stream_jobs.kafka_client.kafka_python import KafkaProducer, RequestFailedError, kafka_errors
+from stream_jobs.kafka_client.reachability import InvalidServersError
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .failures import TIMEOUT_S
@@ -95,9 +96,10 @@ def connect(receiver: Receiver) -> Any:
             request_timeout_ms=wait_ms,
             delivery_timeout_ms=wait_ms + 1,
         )
+    except InvalidServersError:
+        raise StopError("the server is not host:port,...") from None
     except (RetryError, StopError) as error:
-        if str(error).startswith("bootstrap_servers is"):
-            raise StopError("the server is not host:port,...") from None
+        reason = error.reason if isinstance(error, RequestFailedError) else str(error)
         # The address may come from a secret, and the reason is stored in the lake.
-        reason = _ADDRESS.sub("Kafka", str(error)).partition("; the log at")[0].replace(servers, "the server")
+        reason = _ADDRESS.sub("Kafka", reason).replace(servers, "the server")
         raise StopError(reason) from None

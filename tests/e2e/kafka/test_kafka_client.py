@@ -28,6 +28,7 @@ from stream_jobs.kafka_client import (
     membership,
 )
 from stream_jobs.kafka_client.connecting import create_client
+from stream_jobs.kafka_client.kafka_python import RequestFailedError
 from tests.support.ports import free_port
 from tests.support.services.servers import EmbeddedLog, Kafka
 from tests.support.wait import DEADLINE_S, PATIENCE, until
@@ -174,7 +175,8 @@ def test_producer_fails_each_packed_record_once_when_the_log_is_down(embedded_lo
             for n in range(50):
                 producer.append(LOG_BATCHES, 0, None, b"value", lambda *answer, n=n: answers.append((n, *answer)))
     until(lambda: len(answers) >= 50, what="an answer for each")
-    assert [(n, offset, type(error)) for n, offset, _, error in answers] == [(n, -1, RetryError) for n in range(50)]
+    outcomes = [(n, offset, type(error)) for n, offset, _, error in answers]
+    assert outcomes == [(n, -1, RequestFailedError) for n in range(50)]
     assert send.call_count < 5
 
 
