@@ -52,8 +52,8 @@ def validate_settings(settings: MqttSettings) -> None:
         )
     if settings.local_port or settings.grants or settings.passwords or settings.plain_text_port:
         raise SettingsError(
-            "local_port, grants, passwords and plain_text_port belong to a broker with identity; add it, or leave them "
-            "out"
+            "local_port, grants, passwords and plain_text_port belong to a broker with identity; add it (`up --host` "
+            "does), or leave them out"
         )
 
 
