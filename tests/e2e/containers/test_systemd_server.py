@@ -1,4 +1,4 @@
-"""Run the units of deploy/systemd under real systemd, set up as docs/operate.md says."""
+"""Run the units of deploy/systemd under real systemd, and kill and stop their processes."""
 
 from __future__ import annotations
 

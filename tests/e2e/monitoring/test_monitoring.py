@@ -24,6 +24,7 @@ from tests.support.services.served_console import PASSWORD, serve_console
 from tests.support.wait import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text("utf-8")
+PRODUCTION_FILES = {block.title: block.text for block in blocks_of((ROOT / "docs" / "operate.md").read_text("utf-8"))}
 ADDRESS = "127.0.0.1:8088"
 ROWS = re.compile(r'^edgewater_\w+_rows_total{part="(\w+)"} [1-9]\d+$', re.MULTILINE)
 FUNCTION = """\
@@ -58,7 +59,7 @@ def send_heartbeats_with_a_user(folder: Path, address: str, service_url: str) ->
     set_password(data, "heartbeat", PASSWORD, "look")
     until(lambda: not send_heartbeat(folder, f"{service_url}/while-up"), what="the refusal without a password")
 
-    documented = [block.text for block in blocks_of(PAGE) if block.title == "heartbeat.conf"][-1]
+    documented = PRODUCTION_FILES["/srv/edgewater/heartbeat.conf"]
     with_https = documented.replace("YOUR-PASSWORD", PASSWORD)
     with serve_console(data) as console:
         (folder / "heartbeat.conf").write_text(with_https.replace(f"https://{ADDRESS}", console.url))
@@ -85,7 +86,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory, outside: WebServer) -> Path
         found = re.search(r"console http://(127\.0\.0\.1:\d+)$", up.output, re.MULTILINE)
         assert found is not None, up.output
         until(lambda: up.rows() > 10, what="rows")
-        for block in reversed(blocks_of(PAGE)):  # The first version of a file stays.
+        (folder / "heartbeat.sh").write_text(PRODUCTION_FILES["/srv/edgewater/heartbeat.sh"])
+        for block in blocks_of(PAGE):
             if block.title:
                 (folder / block.title).write_text(block.text.replace(ADDRESS, found[1]))
 

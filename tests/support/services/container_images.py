@@ -24,7 +24,16 @@ from tests.support.services.containers import Podman, containers_cache
 from tests.support.services.old_clients import fetch_once
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["DOCKERFILE", "agent_image", "base_image", "build_image", "context_files", "server_image", "systemd_image"]
+__all__ = [
+    "DOCKERFILE",
+    "agent_image",
+    "base_image",
+    "build_image",
+    "context_files",
+    "offline_pip_mounts",
+    "server_image",
+    "systemd_image",
+]
 
 DOCKERFILE = ROOT / "deploy" / "Dockerfile"
 BUILD_TIMEOUT_S = 15 * DEADLINE_S
@@ -57,9 +66,9 @@ def base_image(*packages: str) -> str:
     return _ensure_image("base", _digest([included]), build)
 
 
-def systemd_image() -> str:
-    """Return the base image with systemd. Run `/sbin/init` with `--systemd always --cap-add SYS_ADMIN`."""
-    return base_image("systemd", "systemd-sysv", "dbus")
+def systemd_image(*packages: str) -> str:
+    """Return an image with systemd and `packages`. Run `/sbin/init` with `--systemd always --cap-add SYS_ADMIN`."""
+    return base_image("systemd", "systemd-sysv", "dbus", *packages)
 
 
 @functools.cache
@@ -94,15 +103,20 @@ def context_files() -> list[Path]:
     return sorted(file for file in candidates if file.is_file() and "__pycache__" not in file.parts)
 
 
+def offline_pip_mounts() -> list[str]:
+    """Return the options of Podman with which pip finds the pinned wheels without a network."""
+    lists = ("build", "agent", "server")
+    links = " ".join(f"/wheels/{_download_wheels(ROOT / 'requirements' / f'{stem}.txt').name}" for stem in lists)
+    pip_conf = containers_cache() / "pip.conf"
+    pip_conf.write_text(f"[global]\nno-index = true\nfind-links = {links}\n")
+    return [f"--volume={containers_cache() / 'wheels'}:/wheels:ro", f"--volume={pip_conf}:/etc/pip.conf:ro"]
+
+
 def _build_target(target: str) -> str:
     base = base_image()
 
     def build(podman: Podman, name: str) -> None:
-        lists = ("build", "agent", "server")
-        links = " ".join(f"/wheels/{_download_wheels(ROOT / 'requirements' / f'{stem}.txt').name}" for stem in lists)
-        pip_conf = containers_cache() / "pip.conf"
-        pip_conf.write_text(f"[global]\nno-index = true\nfind-links = {links}\n")
-        mounts = [f"--volume={containers_cache() / 'wheels'}:/wheels:ro", f"--volume={pip_conf}:/etc/pip.conf:ro"]
+        mounts = offline_pip_mounts()
         _build(podman, name, [*mounts, f"--build-arg=BASE={base}", f"--target={target}", f"--file={DOCKERFILE}", ROOT])
 
     return _ensure_image(target, _digest([base, *_read_files(ROOT, [DOCKERFILE, *context_files()])]), build)

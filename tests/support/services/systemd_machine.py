@@ -53,11 +53,13 @@ def read_counted_rows(container: Container, *edgewater: str, lake: str) -> dict[
 class SystemdMachine(Container):
     """A Debian system without pip. In a `with` block, a failed assertion also shows the end of its journal."""
 
-    def __init__(self, podman: Podman, options: Sequence[str | Path] = (), disk: Path | None = None) -> None:
+    def __init__(
+        self, podman: Podman, options: Sequence[str | Path] = (), disk: Path | None = None, packages: Sequence[str] = ()
+    ) -> None:
         options = ["--systemd", "always", "--cap-add", "SYS_ADMIN", "--network", "host", *options]
         if disk:
             options.append("--rootfs")
-        super().__init__(podman, podman.start(str(disk or systemd_image()), "/sbin/init", options=options).id)
+        super().__init__(podman, podman.start(str(disk or systemd_image(*packages)), "/sbin/init", options=options).id)
         self._wait_for_boot()
 
     def __enter__(self) -> Self:
