@@ -38,8 +38,8 @@ def _commands(text: str) -> list[list[str]]:
     """Return the `edgewater` command lines in a page that have at least one option."""
     commands = []
     for match in _COMMAND.finditer(re.sub(r"<!-- run: .* -->", "", text)):
-        # Strip a trailing `# exits 1` or a redirection.
-        line = re.sub(r"\s+(# exits \d+|[<>] \S+)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
+        # Strip a trailing `# exits 1`, a redirection or a second command.
+        line = re.sub(r"\s+(# exits \d+|[<>] \S+|&& .*)\s*$", "", match.group(1)).split("   ")[0].rstrip(" .,;:)")
         if "--" in line and "..." not in line and "[" not in line and "|" not in line:
             commands.append(shlex.split(line))
     return commands
