@@ -245,25 +245,40 @@ def _run_check(arguments: argparse.Namespace) -> int:
     return status
 
 
+def _decode_sample(decoder: MessageDecoder, topic: str, payload: bytes) -> tuple[list[DecodedItem], list[str]]:
+    """Return the items that the running mapping would store, and its reasons for rejecting the message or its lines."""
+    received_us = time.time_ns() // 1000
+    try:
+        if decoder.mapping.format == "influx":
+            lines = decoder.decode_lines(topic, payload, received_us)
+            return lines.items, [rejected.reason for rejected in lines.rejected]
+        return decoder.decode(topic, payload, received_us), []
+    except DecodeError as error:
+        return [], [str(error)]
+
+
 def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_bytes_max: int, as_json: bool) -> int:
     decoder = MessageDecoder(mapping, payload_bytes_max)
-    try:
-        items = decoder.decode(topic, payload, time.time_ns() // 1000)
-    except DecodeError as error:
-        print(f"mapping {mapping.name}: a dead letter, {escape_text(str(error))}", file=sys.stderr)
-        return 1
+    items, rejections = _decode_sample(decoder, topic, payload)
+    for reason in rejections:
+        print(f"mapping {mapping.name}: a dead letter, {escape_text(reason)}", file=sys.stderr)
+    status = 1 if rejections else 0
+    if rejections and not items:
+        return status
+
     rows = [row for item in items for row in _item_to_rows(mapping, item)]
     if as_json:
         for row in rows:
             text = json.dumps(row, ensure_ascii=False)
             # JSON escapes only the ASCII control characters.
             print(text if text.isprintable() else json.dumps(json.loads(text)))
-        return 0
+        return status
     if not rows:
         reason = "it ignores this topic" if mapping.rule_for(topic) is None else "nothing in the message is mapped"
         print(f"mapping {mapping.name}: no rows, {reason}")
         _print_unused_entries(mapping, topic, payload)
-        return 0
+        return status
+
     print(f"mapping {mapping.name}: {count_of(len(rows), 'row')} of stream {mapping.stream}")
     _print_rows(
         [
@@ -275,14 +290,17 @@ def _print_mapped_rows(mapping: Mapping, topic: str, payload: bytes, payload_byt
             for row in rows
         ]
     )
-    for reason in items[0].left_out:
-        print(f"left out, as a dead letter: {escape_text(reason)}")
-    _print_unused_entries(mapping, topic, payload)
+
+    for item in items:
+        for reason in item.left_out:
+            print(f"left out, as a dead letter: {escape_text(reason)}")
+    if not rejections:
+        _print_unused_entries(mapping, topic, payload)
     if decoder.device_names.hazard:
         print(f"warning: {escape_text(decoder.device_names.hazard)}")
     if any(item.time_received for item in items):
         print("ts is the time of receipt: the message has no time that can be read")
-    return 0
+    return status
 
 
 def _print_unused_entries(mapping: Mapping, topic: str, payload: bytes) -> None:

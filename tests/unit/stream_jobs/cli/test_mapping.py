@@ -81,6 +81,16 @@ def test_check_explains_why_a_message_gives_no_rows(
     assert words in captured.out + captured.err
 
 
+def test_check_shows_the_good_lines_beside_a_malformed_one(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    config.write_text('[[mappings]]\nname = "lines"\ntopic = "lines/+"\nformat = "influx"\ndevice = "{1}"\n')
+    payload = "tank level=1.5\nnonsense\ntank flow=2"
+    assert main(["mapping", "check", "--config", str(config), "--topic", "lines/a", "--payload", payload]) == 1
+
+    captured = capsys.readouterr()
+    assert re.findall(r"(tank\.\w+) +(\S+)", captured.out) == [("tank.level", "1.5"), ("tank.flow", "2.0")]
+    assert "a dead letter, line 2" in captured.err
+
+
 def test_settings_errors_name_the_line_and_suggest_a_fix(config: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mapping", "check", "--config", str(config), "--payload", "1"]) == 1
     assert "--payload needs its --topic" in capsys.readouterr().err
