@@ -17,6 +17,7 @@ from edgewater_server.postgres.catalog.contents import build_base_relations
 from edgewater_server.postgres.errors import PostgresError
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
 from lake.query.table_listing import ListedTable
+from lake.snapshot import unwrap_snapshot
 from tests.support.data.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake
 from tests.support.data.lake_rows import readings
 
@@ -28,7 +29,7 @@ ENDLESS = "SELECT sum(a.range * b.range) FROM pg_database, range(1000000000) a, 
 def catalog(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CatalogDatabase]:
     with lake.open(tmp_path_factory.mktemp("lake"), create=True) as here:
         fill_catalog_lake(here)
-        yield CatalogDatabase(here.snapshot(), "o'hara", SETTINGS)
+        yield CatalogDatabase(unwrap_snapshot(here.snapshot()), "o'hara", SETTINGS)
 
 
 def ask(catalog: CatalogDatabase, sql: str, *parameters: object, **limits: Any) -> list[tuple[Any, ...]]:
@@ -158,10 +159,13 @@ def test_sessions_that_share_an_instance_see_their_own_user_and_settings(catalog
 def test_catalog_follows_its_snapshot_and_keeps_oids(tmp_path: Path) -> None:
     sql = "SELECT attrelid, attname FROM pg_attribute WHERE attrelid = 'wide'::regclass ORDER BY attnum"
     with lake.open(tmp_path, create=True) as here:
-        old = CatalogDatabase(here.snapshot(), "ann", SETTINGS)
+        old = CatalogDatabase(unwrap_snapshot(here.snapshot()), "ann", SETTINGS)
         before = ask(old, sql)
         here._commits.write({"readings": readings(1, names=["level"]), "added": pa.table({"id": [1]})}, [])
-        assert ask(CatalogDatabase(here.snapshot(), "ann", SETTINGS), sql) == [*before, (before[0][0], "level")]
+        assert ask(CatalogDatabase(unwrap_snapshot(here.snapshot()), "ann", SETTINGS), sql) == [
+            *before,
+            (before[0][0], "level"),
+        ]
         assert ask(old, sql) == before
 
 
