@@ -11,18 +11,16 @@ Guarantees: each message is counted. Its values are in the decoded items or in a
 them. Values that are left out of an otherwise valid message get a dead letter of their own (see
 `decoding/partial_letters.py`).
 
-Limits: each mapping encodes at most RATE_MAX dead letters per second, counts those beyond that, and raises at most one
-alert per minute about them. It raises at most one more about values that it left out.
+Limits: dead letters beyond the rate of `dead_letter_encoder.py` are only counted. Each mapping raises at most one alert
+per minute about values that it left out.
 """
 
 from __future__ import annotations
 
 import operator
-from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 
 from edgewater.errors import DecodeError, quote_value
-from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
@@ -36,9 +34,9 @@ from stream_jobs.mappings.decoding.partial_letters import (
     fits_into_letter,
 )
 from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.service_alerts import DataLoss
 
 from .counters import MappingCounters
+from .dead_letter_encoder import DeadLetterEncoder
 from .decoding.line_decoder import DecodedLines
 from .enrolled_devices import Sender
 from .formats.sparkplug_protobuf import encode_rebirth_request
@@ -47,44 +45,10 @@ from .liveness.availability import AVAILABILITY_PAYLOADS, is_availability_topic
 from .liveness.offline_values import OfflineValues
 from .liveness.sent_readings import SentReadings
 
-__all__ = ["DeadLetterEncoder", "MappingMessageHandler"]
+__all__ = ["MappingMessageHandler"]
 
 _TIME_ALARM_INTERVAL_S = 3600.0
 _ALARM_INTERVAL_S = 60.0
-
-
-class DeadLetterEncoder:
-    """Encodes dead letters, with a rate limit for each mapping so that a faulty one costs the others none."""
-
-    def __init__(self, clock: Clock, alarm: Callable[[str], None]) -> None:
-        self._clock = clock
-        self._alarm = alarm
-        self._rates: dict[str, TokenBucket] = defaultdict(TokenBucket)
-        self._latest_arrivals_us: dict[str, int] = {}
-        self._alarms_at_s: dict[str, float] = {}
-
-    def encode(
-        self, mapping: str, topic: str, payload: bytes, reason: str, time_us: int, *, prefix: str = ""
-    ) -> bytes | None:
-        """Return the log record for an undecodable message or a part of one, or None if the limit is exceeded."""
-        now_s = self._clock.monotonic_s()
-        # A backlog is read much faster than it arrived, so each second of arrivals gets its own allowance.
-        if time_us >= self._latest_arrivals_us.setdefault(mapping, time_us) + 1_000_000:
-            self._latest_arrivals_us[mapping] = time_us
-            if time_us < self._clock.time_us() - 1_000_000:
-                self._rates[mapping] = TokenBucket()
-
-        if self._rates[mapping].try_acquire(now_s):
-            reason = f"{prefix}mapping {mapping}: {reason}"
-            return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
-        if now_s >= self._alarms_at_s.get(mapping, 0.0):
-            self._alarms_at_s[mapping] = now_s + _ALARM_INTERVAL_S
-            text = (
-                f"mapping {mapping}: more than {RATE_MAX} messages a second cannot be read; the rest are counted and "
-                f"dropped; the last arrived on {quote_value(topic)}: {reason}"
-            )
-            self._alarm(DataLoss(text, f"dead letters of {mapping}"))
-        return None
 
 
 class MappingMessageHandler:

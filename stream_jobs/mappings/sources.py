@@ -30,9 +30,10 @@ from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
 from .counters import MappingCounters
+from .dead_letter_encoder import DeadLetterEncoder
 from .liveness.activity import DeviceActivity
 from .liveness.sent_readings import SentReadings
-from .message_handler import DeadLetterEncoder, MappingMessageHandler
+from .message_handler import MappingMessageHandler
 from .settings import MappingSettings
 
 if TYPE_CHECKING:

@@ -10,12 +10,13 @@ from types import SimpleNamespace
 import pytest
 
 from edgewater.system.clock import ManualClock
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.decoding import decode
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
 from stream_jobs.mappings.decoding.payload_times import parse_time_us, parse_times_us
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.kafka_source import source as kafka_source
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings

@@ -20,12 +20,13 @@ from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.wire import decode_columns, decode_header
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.decoding.column_values import name_sibling
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.reading_collector import READINGS_MAX
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.kafka_source import source as kafka_source
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing import batch_rows

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from edgewater.system.clock import SystemClock
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
 from stream_jobs.mappings.settings import MappingSettings
 from tests.support.data.mapped_rows import make_decoder

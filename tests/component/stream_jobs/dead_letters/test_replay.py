@@ -24,9 +24,10 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
 from stream_jobs.mappings.formats.line_protocol import describe_line
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch

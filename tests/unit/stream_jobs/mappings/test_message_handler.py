@@ -4,8 +4,9 @@ import pytest
 
 from edgewater.protocol.dead_letter_records import RATE_MAX, decode_dead_letter
 from edgewater.system.clock import ManualClock
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.decoding.payloads import PAYLOAD_BYTES_MAX
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 

@@ -9,9 +9,10 @@ import pytest
 
 from edgewater.errors import DecodeError
 from edgewater.system.clock import ManualClock
+from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.formats import sparkplug_nodes
 from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
-from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
 from stream_jobs.mappings.settings import MappingSettings
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
