@@ -14,7 +14,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
 from edgewater.system.pacing import compute_period_s
 from edgewater_server.alarms.definition.config import HOME_ASSISTANT, AlarmConfig
-from edgewater_server.alarms.definition.config_types import AlarmRule, Receiver, RuleKind
+from edgewater_server.alarms.definition.config_types import Receiver, RuleKind
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE, DestinationBook
@@ -58,10 +58,10 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.jobs.state_store import StateStore
 from stream_jobs.worker.writing.threshold_watch import write_thresholds
 
-from .audiences import check_audiences, choose_for_outage, choose_substitutes, list_operators
+from .audiences import check_audiences
+from .built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEvaluator
 from .calls.queue import CallQueue
 from .lateness import update_send_intervals
-from .occurrence import Occurrence
 from .problem_rules import ProblemEvaluator
 from .table import ALARMS, get_change_time
 from .timeline import Timeline
@@ -72,13 +72,6 @@ __all__ = ["INTERVAL_S", "AlarmService"]
 _log = logging.getLogger("edgewater.alarms")
 
 INTERVAL_S = 1.0
-DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
-"""A broker, bridge or mapping that is down for this long raises a built-in alarm."""
-RECEIVER_ALARM_DELAY = timedelta(minutes=5)
-"""A receiver that fails for this long raises a built-in alarm."""
-DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
-"""A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
-_DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
 _SAVE_INTERVAL_S = 60.0
 _FAILING_IN_STATUS_MAX = 10
 _OPEN_IN_STATUS_MAX = 5
@@ -114,12 +107,11 @@ class AlarmService:
         self._destinations = DestinationBook(directory / DESTINATIONS_FILE)
         self._timeline = Timeline(self._clock)
         self._query_runner = QueryRunner(lake, self._timeline, self._clock, query_wait_s)
+        self._built_in = BuiltInEvaluator(self._timeline, self._sender, self._calls)
         self._births: BirthListener | None = None
 
         self._is_loaded = False
         self._changed_at = self._first_run_at = self._timeline.now
-        self._trouble_since: dict[str, datetime] = {}
-        """The steady time since which the condition of each built-in rule has held."""
         self._committed_transaction: int | None = None
         """State from any other transaction is committed again before anything is sent, which fences its writer."""
         self._readings_version: object = None
@@ -277,7 +269,7 @@ class AlarmService:
         sightings = self._no_data.sightings
         tracker.set_devices(itertools.chain(self._expected, sightings.devices if sightings else ()))
         tracker.update_kind(RuleKind.NO_DATA, silences, now)
-        tracker.update_kind(RuleKind.BUILT_IN, [*self._evaluate_builtin_rules(document, disconnected, now)], now)
+        tracker.update_kind(RuleKind.BUILT_IN, [*self._built_in.evaluate(document, self.rules, tracker, now)], now)
         problem_alarms = self._problems.evaluate(document, self.rules, self._device_details, tracker.is_holding)
         tracker.update_kind(RuleKind.PROBLEM, problem_alarms, now)
 
@@ -310,58 +302,6 @@ class AlarmService:
             return None
         self._catch_up_target = None
         return at
-
-    def _evaluate_builtin_rules(
-        self, document: IngestStatus, disconnected: list[str], now: datetime
-    ) -> Iterator[Occurrence]:
-        """Yield alarms about Edgewater itself: disconnected services, failing receivers and deployments."""
-        steady = self._timeline.steady
-        previous, self._trouble_since = self._trouble_since, {}
-
-        def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
-            started = previous.get(name) or steady - (now - since)
-            self._trouble_since[name] = started
-            if steady - started >= after or self._tracker.is_holding((name, "", "", "")):
-                rule = AlarmRule(name=name, kind=RuleKind.BUILT_IN, to=tuple(sorted(to)), text="{why}")
-                yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
-
-        alarms = self.rules.alarms.values()
-        if disconnected and any(alarm.kind == RuleKind.NO_DATA for alarm in alarms):
-            text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
-            to = choose_for_outage(self.rules)
-            yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
-
-        for name, (since, reason) in self._sender.problems.items():
-            if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
-                to = choose_substitutes(self.rules, name)
-                text = f"Alarms do not reach {name}: {reason}"
-                yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
-
-        for name, reason in self._calls.describe_failures().items():
-            to = choose_substitutes(self.rules, name)
-            text = f"A call of {name} failed within the last hour: {reason}"
-            yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
-
-        for name, text in self._describe_deployment_problems(document).items():
-            to = list_operators(self.rules, alarms)
-            yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
-
-    def _describe_deployment_problems(self, document: IngestStatus) -> dict[str, str]:
-        """Return the text of each alarm about a deployment, by the name of its rule."""
-        if not document["problems"].is_known("controller"):
-            # A restart of the controller must not end these alarms and raise them again.
-            entries = (*self._tracker.open.values(), *self._tracker.closed.values())
-            return {
-                entry.rule: entry.text
-                for entry in entries
-                if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
-            }
-
-        texts: dict[str, str] = {}
-        for problem in document["problems"].problems:
-            if problem.kind == "deployment":
-                texts.setdefault(_DEPLOYMENT_RULE_PREFIX + problem.name, f"Deployment {problem.name} {problem.text}")
-        return texts
 
     def _commit_changes(self, *, everything: bool) -> None:
         """Commit all changes in one transaction, if there are new events or a periodic save is due."""

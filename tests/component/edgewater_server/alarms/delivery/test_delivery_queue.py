@@ -17,7 +17,7 @@ import pytest
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms import service
+from edgewater_server.alarms import built_in_rules
 from edgewater_server.alarms.delivery import delivery_queue
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import mute_alarm
@@ -164,7 +164,7 @@ def test_long_failing_server_gets_only_relevant_messages_and_retry_after_is_hono
 
 
 def test_refused_alarm_is_a_problem_and_the_receivers_of_other_rules_are_told(tmp_path, web, monkeypatch) -> None:
-    monkeypatch.setattr(service, "RECEIVER_ALARM_DELAY", timedelta(0))
+    monkeypatch.setattr(built_in_rules, "RECEIVER_ALARM_DELAY", timedelta(0))
     rules = HOT.replace(', "me"', "") + FIRE.replace('"them", ', "")
     stack = AlarmSetup(tmp_path, f'{rules}[to.them]\nhttp = "http://{web.place}"\n')
     web.answer = b"HTTP/1.0 400 No"

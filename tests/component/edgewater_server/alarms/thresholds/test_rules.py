@@ -15,7 +15,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
-from edgewater_server.alarms import incremental_reader, service
+from edgewater_server.alarms import built_in_rules, incremental_reader
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.schedules import WeeklySchedule
 from edgewater_server.status.device_stats import read_presence_list
@@ -206,7 +206,7 @@ def test_disconnected_bridge_raises_one_alarm_for_receivers_of_no_data_rules(tmp
         patch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
         stack.process.run_once()
         assert stack.texts() == []
-        patch.setattr(service, "DISCONNECTED_ALARM_DELAY", timedelta(0))
+        patch.setattr(built_in_rules, "DISCONNECTED_ALARM_DELAY", timedelta(0))
         stack.process.run_once()
     stack.process.run_once()
     assert [text.partition(":")[0] for text in stack.texts()] == ["No data arrives through bridge", "Over"]

@@ -1,0 +1,92 @@
+"""Evaluate the built-in rules, which are about Edgewater itself: outages, failing receivers and deployments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
+from edgewater_server.alarms.silence.ingest_status import IngestStatus, list_disconnected_services
+
+from .audiences import choose_for_outage, choose_substitutes, list_operators
+from .calls.queue import CallQueue
+from .occurrence import Occurrence
+from .timeline import Timeline
+from .tracker import AlarmTracker
+
+__all__ = ["DISCONNECTED_ALARM_DELAY", "BuiltInEvaluator"]
+
+DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
+"""A broker, bridge or mapping that is down for this long raises a built-in alarm."""
+RECEIVER_ALARM_DELAY = timedelta(minutes=5)
+"""A receiver that fails for this long raises a built-in alarm."""
+DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
+"""A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
+_DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
+
+
+class BuiltInEvaluator:
+    """Evaluates the built-in rules of one stack. It stores nothing, so the delays restart with the service."""
+
+    def __init__(self, timeline: Timeline, sender: NotificationSender, calls: CallQueue) -> None:
+        self._timeline = timeline
+        self._sender = sender
+        self._calls = calls
+        self._trouble_since: dict[str, datetime] = {}
+        """The steady time since which the condition of each built-in rule has held."""
+
+    def evaluate(
+        self, document: IngestStatus, rules: AlarmConfig, tracker: AlarmTracker, now: datetime
+    ) -> Iterator[Occurrence]:
+        """Yield the alarms that are open."""
+        steady = self._timeline.steady
+        previous, self._trouble_since = self._trouble_since, {}
+
+        def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
+            started = previous.get(name) or steady - (now - since)
+            self._trouble_since[name] = started
+            if steady - started >= after or tracker.is_holding((name, "", "", "")):
+                rule = AlarmRule(name=name, kind=RuleKind.BUILT_IN, to=tuple(sorted(to)), text="{why}")
+                yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
+
+        alarms = rules.alarms.values()
+        disconnected = list_disconnected_services(document)
+        if disconnected and any(alarm.kind == RuleKind.NO_DATA for alarm in alarms):
+            text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
+            to = choose_for_outage(rules)
+            yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
+
+        for name, (since, reason) in self._sender.problems.items():
+            if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
+                to = choose_substitutes(rules, name)
+                text = f"Alarms do not reach {name}: {reason}"
+                yield from raise_after(f"Edgewater cannot tell {name}", since, RECEIVER_ALARM_DELAY, to, text)
+
+        for name, reason in self._calls.describe_failures().items():
+            to = choose_substitutes(rules, name)
+            text = f"A call of {name} failed within the last hour: {reason}"
+            yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
+
+        for name, text in _describe_deployment_problems(document, tracker).items():
+            to = list_operators(rules, alarms)
+            yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
+
+
+def _describe_deployment_problems(document: IngestStatus, tracker: AlarmTracker) -> dict[str, str]:
+    """Return the text of each alarm about a deployment, by the name of its rule."""
+    if not document["problems"].is_known("controller"):
+        # A restart of the controller must not end these alarms and raise them again.
+        entries = (*tracker.open.values(), *tracker.closed.values())
+        return {
+            entry.rule: entry.text
+            for entry in entries
+            if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
+        }
+
+    texts: dict[str, str] = {}
+    for problem in document["problems"].problems:
+        if problem.kind == "deployment":
+            texts.setdefault(_DEPLOYMENT_RULE_PREFIX + problem.name, f"Deployment {problem.name} {problem.text}")
+    return texts
