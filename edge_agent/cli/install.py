@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -295,7 +296,11 @@ def _keep_name_and_spool(arguments: argparse.Namespace, layout: InstallLayout) -
 
 
 def _name_doctor_command(layout: InstallLayout) -> str:
-    return "`edgewater agent doctor`" if layout.system else "`edgewater agent doctor` (add --user)"
+    if layout.system:
+        return "`sudo edgewater doctor`"
+
+    # A user's PATH may lead to the command that pip installed, whose `doctor` checks a server.
+    return f"`{shlex.quote(str(layout.command))} doctor --user`"
 
 
 def _report_first_contact(options: InstallOptions, layout: InstallLayout, earlier_pids: set[int]) -> None:

@@ -70,7 +70,7 @@ class DeviceChange:
             raise StopError(
                 f"this machine is still {self.former}, because it has {count_of(rows, 'unsent row')} under that name. "
                 "If its card is a copy, the original sends its own rows, so add --discard to delete these. Otherwise "
-                "let the agent send them (`edgewater agent doctor` shows why it cannot), and run this command again"
+                "let the agent send them (`edgewater doctor` shows why it cannot), and run this command again"
             )
 
 

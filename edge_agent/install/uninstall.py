@@ -96,7 +96,7 @@ def confirm_discard(batches: int, rows: int, *, terminal: bool, answer: Callable
     if terminal and answer(f"{warning}. Delete them? Type yes: ").strip().lower() == "yes":
         return
     raise StopError(
-        f"{warning}; nothing was removed. Let the agent send them (`edgewater agent doctor` shows why it "
+        f"{warning}; nothing was removed. Let the agent send them (`edgewater doctor` shows why it "
         "cannot), or add --keep-data, or --discard to delete them"
     )
 

@@ -99,7 +99,7 @@ def _report_health(arguments: argparse.Namespace) -> int:
         print(f"warning: {escape_text(warning['text'])}")
     for text in advice:
         print(f"advice: {escape_text(text)}")
-    print("more: edgewater status (services), edgewater agent doctor (this device), edgewater doctor --security")
+    print("more: edgewater status (services), edgewater doctor --security, sudo edgewater doctor (on a device)")
     return 0 if is_ok else 1
 
 

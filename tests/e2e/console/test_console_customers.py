@@ -196,4 +196,4 @@ def test_installer_orders_devices_and_gets_no_agent_advice_for_a_plain_sensor(br
 
     click(browser, "#list td a")
     wait_for_text(browser, "#functions", "No agent has reported")
-    assert browser.value("$('main').innerText.match(/agent doctor|Tracebacks/)") is None
+    assert browser.value("$('main').innerText.match(/edgewater doctor|Tracebacks/)") is None

@@ -79,6 +79,7 @@ def test_bundle_installs_a_working_user_agent_offline_with_a_bare_python(tmp_pat
             # The second run repairs the existing installation.
             done = subprocess.run(install, env=bare, cwd="/", capture_output=True, text=True, check=False)
             assert done.returncode == 0, done.stdout + done.stderr
+        assert f"check it with `'{layout.command}' doctor --user`" in done.stdout
         doctor = [layout.command, "doctor"]
         done = subprocess.run(doctor, env=bare, capture_output=True, text=True, check=False)
         assert (done.returncode, bridge.hellos) == (1, 1), done.stdout + done.stderr

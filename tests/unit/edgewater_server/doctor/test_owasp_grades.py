@@ -187,7 +187,7 @@ def test_plain_doctor_without_a_stack_fails_and_suggests_next_commands(
     assert main(["doctor", "--dir", str(tmp_path)]) == 1
     output = capsys.readouterr().out
     assert "start one: edgewater up" in output
-    assert "edgewater agent doctor" in output
+    assert "sudo edgewater doctor (on a device)" in output
     assert main(["doctor", "--security", "--dir", str(tmp_path)]) == 1
     output, complaint = capsys.readouterr()
     assert output == ""

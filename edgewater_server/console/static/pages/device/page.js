@@ -76,7 +76,7 @@ function explainNoFunctions(device) {
     return "None. A function on its gateway reports this device.";
   }
   return hasKnownAgent(device)
-    ? "Available only for devices on this machine. On the device, run: sudo edgewater agent doctor"
+    ? "Available only for devices on this machine. On the device, run: sudo edgewater doctor"
     : "None are known. No agent has reported from this device.";
 }
 
