@@ -15,6 +15,7 @@ from edgewater.status.base import Status
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.controller.settings import PORT, ControllerSettings
 from edgewater_server.stack.configuration import as_environment
+from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.supervisor import Service, Supervisor
@@ -44,7 +45,7 @@ def start_controller(
     else:
         port = stack.ports.reserve_first(host, (saved or PORT, PORT))
     if saved and port != saved and (reason := stack.ports.get_conflict(host, saved)):
-        warn(f"warning: the controller's port {saved} is {reason}; it uses {port}, so users must log in again")
+        warn(f"{WARNING} the controller's port {saved} is {reason}; it uses {port}, so users must log in again")
     preferred = {
         "dir": str(stack.directory / "controller"),
         "identity": str(access.prepare_controller(port)),

@@ -18,6 +18,7 @@ from edgewater.settings.project import read_project_files
 from edgewater.status.agent import AgentStatus
 
 from .auto_reload import AutoReloader
+from .event_labels import WARNING
 from .file_detection import detect_file_kinds
 from .job_processes import JobProcesses
 from .loaded_items import wait_for_functions
@@ -102,7 +103,7 @@ class Programs:
             worker = file.services[0]
             self._supervisor.wait_ready(worker, float("inf"), unless=should_go_on)
             if notice := file.get_notice():
-                self._report(f"warning: {notice}")
+                self._report(f"{WARNING} {notice}")
             else:
                 self._stack.wait_for_log_client(worker, lambda status: status.ready is not False)
 

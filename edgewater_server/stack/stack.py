@@ -41,6 +41,7 @@ from lake.stores.object_store_url import StoreAddress, is_url
 from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER, JournalAccess
 
 from .configuration import StackConfig, as_environment
+from .event_labels import WARNING
 
 __all__ = ["Stack", "StackAddresses", "StackConfig", "is_loopback"]
 
@@ -117,7 +118,7 @@ class Stack:
         self.damage = check_before_start(self.directory, self._on_event)
         self._is_checked = True
         for text in self.damage:
-            self._on_event(f"warning: {text}")
+            self._on_event(f"{WARNING} {text}")
 
     def wait_for_log_client(self, name: str, ready: Callable[[Status], object] = lambda _status: True) -> None:
         """Wait for a service, unless the log is damaged. It may then never be ready, but the others can still work."""

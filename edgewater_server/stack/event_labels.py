@@ -1,0 +1,14 @@
+"""The labels that start the warnings and alerts of `edgewater up`, and so set their level in a JSON log."""
+
+from __future__ import annotations
+
+import logging
+
+__all__ = ["ALERT", "WARNING", "get_event_level"]
+
+ALERT = "ALERT"
+WARNING = "warning:"
+
+
+def get_event_level(line: str) -> int:
+    return logging.WARNING if line.startswith((f"{ALERT} ", f"{WARNING} ")) else logging.INFO
