@@ -14,6 +14,7 @@ from .conditions import Condition, make_warning
 from .unread_topics import UnreadTopicEntry, list_unread_notes
 
 __all__ = [
+    "BRIEF_OUTAGE_S",
     "BridgeStatus",
     "BrokerEntry",
     "DeviceEntry",
@@ -24,6 +25,9 @@ __all__ = [
     "SourceStatus",
     "WrongClockEntry",
 ]
+
+BRIEF_OUTAGE_S = 5.0
+"""A shorter outage need not restart the timeouts of silence. Otherwise an hourly one would disable `silent = "2h"`."""
 
 
 class BrokerEntry(TypedDict):
@@ -128,6 +132,10 @@ class MappingEntry(TypedDict, total=False):
     kafka: str
     http: str
     state: str
+    outage: str
+    """Why the mapping cannot hear its devices, or "". Earlier releases leave it out."""
+    recovered_ago_s: Number
+    """The time since the end of its last outage of more than BRIEF_OUTAGE_S, if it has had one."""
     unacknowledged: Count
     messages: Count
     rows: Count
@@ -169,6 +177,18 @@ class MappingStatus(SourceStatus):
     broken_links: Sequence[str] = ()
     """What a service that has a partner cannot reach."""
     unread_topics: Sequence[UnreadTopicEntry] = ()
+
+    @property
+    def reports_outages(self) -> bool:
+        """Whether each mapping has its own `outage`. Otherwise only the state of the whole service is known."""
+        return any("outage" in entry for entry in self.mappings)
+
+    def describe_blocker(self) -> str:
+        blocker = super().describe_blocker()
+        unreachable = [entry["mapping"] for entry in self.mappings if entry.get("state") == "disconnected"]
+        if blocker and unreachable:
+            return f"{blocker}; no link to the Kafka cluster of mapping {', '.join(unreachable)}"
+        return blocker
 
     def owns_mapping(self, name: str, source_ids: Sequence[str]) -> bool:
         """Return True if the service runs this mapping, and not another site's of the same name."""
@@ -221,6 +241,7 @@ class DeviceEntry(TypedDict, total=False):
     excused: bool
     gateway_away: bool
     new_in: str
+    mapping: str
 
 
 class WrongClockEntry(TypedDict):

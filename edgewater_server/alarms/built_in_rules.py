@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
-from edgewater_server.alarms.silence.ingest_status import IngestStatus, list_disconnected_services
+from edgewater_server.alarms.silence.ingest_status import IngestStatus, list_disconnected_services, list_mapping_outages
 
 from .audiences import choose_for_outage, choose_substitutes, list_operators
 from .calls.queue import CallQueue
@@ -25,6 +25,7 @@ RECEIVER_ALARM_DELAY = timedelta(minutes=5)
 DEPLOYMENT_ALARM_DELAY = timedelta(minutes=1)
 """A paused rollout, or a device that cannot run its revision, raises a built-in alarm after this long."""
 _DEPLOYMENT_RULE_PREFIX = "Edgewater cannot deploy "
+_MAPPING_RULE_PREFIX = "Edgewater cannot hear mapping "
 
 
 class BuiltInEvaluator:
@@ -52,11 +53,9 @@ class BuiltInEvaluator:
                 yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
         alarms = rules.alarms.values()
-        disconnected = list_disconnected_services(document)
-        if disconnected and any(alarm.kind == RuleKind.NO_DATA for alarm in alarms):
-            text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
-            to = choose_for_outage(rules)
-            yield from raise_after("Edgewater hears nothing", now, DISCONNECTED_ALARM_DELAY, to, text)
+        if any(alarm.kind == RuleKind.NO_DATA for alarm in alarms):
+            for name, text in _describe_outages(document, tracker).items():
+                yield from raise_after(name, now, DISCONNECTED_ALARM_DELAY, choose_for_outage(rules), text)
 
         for name, (since, reason) in self._sender.problems.items():
             if any(name in alarm.to or alarm.kind == RuleKind.PROBLEM for alarm in alarms):
@@ -74,19 +73,38 @@ class BuiltInEvaluator:
             yield from raise_after(name, now, DEPLOYMENT_ALARM_DELAY, to, text)
 
 
+def _describe_outages(document: IngestStatus, tracker: AlarmTracker) -> dict[str, str]:
+    """Return the text of each alarm about devices that cannot be heard, by the name of its rule."""
+    if disconnected := list_disconnected_services(document):
+        text = f"No data arrives through {', '.join(disconnected)}: silent devices cannot be detected"
+        # This alarm covers the mappings too, but it must not end the alarms that they already have.
+        return {"Edgewater hears nothing": text} | _get_current_texts(tracker, _MAPPING_RULE_PREFIX)
+
+    texts = {}
+    for (_, mapping), reason in list_mapping_outages(document).items():
+        text = f"No data arrives through mapping {mapping}, because {reason}: its silent devices cannot be detected"
+        texts[_MAPPING_RULE_PREFIX + mapping] = text
+    return texts
+
+
 def _describe_deployment_problems(document: IngestStatus, tracker: AlarmTracker) -> dict[str, str]:
     """Return the text of each alarm about a deployment, by the name of its rule."""
     if not document["problems"].is_known("controller"):
         # A restart of the controller must not end these alarms and raise them again.
-        entries = (*tracker.open.values(), *tracker.closed.values())
-        return {
-            entry.rule: entry.text
-            for entry in entries
-            if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(_DEPLOYMENT_RULE_PREFIX)
-        }
+        return _get_current_texts(tracker, _DEPLOYMENT_RULE_PREFIX)
 
     texts: dict[str, str] = {}
     for problem in document["problems"].problems:
         if problem.kind == "deployment":
             texts.setdefault(_DEPLOYMENT_RULE_PREFIX + problem.name, f"Deployment {problem.name} {problem.text}")
     return texts
+
+
+def _get_current_texts(tracker: AlarmTracker, rule_prefix: str) -> dict[str, str]:
+    """Return the texts of the built-in alarms of one family whose condition has not ended, by the name of the rule."""
+    entries = (*tracker.open.values(), *tracker.closed.values())
+    return {
+        entry.rule: entry.text
+        for entry in entries
+        if entry.kind == RuleKind.BUILT_IN and entry.rule.startswith(rule_prefix)
+    }

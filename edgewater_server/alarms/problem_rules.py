@@ -26,7 +26,12 @@ from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
-from edgewater_server.alarms.silence.ingest_status import IngestStatus, list_disconnected_services
+from edgewater_server.alarms.silence.ingest_status import (
+    IngestStatus,
+    list_disconnected_services,
+    list_mapping_outages,
+    measure_audible_s,
+)
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
@@ -89,6 +94,8 @@ class _Stack:
         self._silence_rules = [rule for rule in rules.alarms.values() if rule.kind == RuleKind.NO_DATA]
         self._disconnected = list_disconnected_services(document)
         self.devices = {device["device"]: device for device in document["devices"]["devices"]}
+        self._services_with_outage = {*self._disconnected, *(service for service, _ in list_mapping_outages(document))}
+        inaudible = {name for name, device in self.devices.items() if measure_audible_s(document, device) is None}
 
         self._owners: dict[tuple[str, str], set[str]] = {}
         self._children = defaultdict[str, list[str]](list)
@@ -98,8 +105,8 @@ class _Stack:
 
         self.problems: dict[str, Condition] = {}
         for problem in self._listing.problems:
-            # While nothing can be heard, every device looks silent.
-            if problem.kind not in _BUILT_IN_KINDS and not (problem.cause == "silent" and self._disconnected):
+            only_looks_silent = problem.cause == "silent" and (self._disconnected or problem.device in inaudible)
+            if problem.kind not in _BUILT_IN_KINDS and not only_looks_silent:
                 self.problems.setdefault(problem.key, problem)
 
     def explain_unwatched(self, rule: AlarmRule, device: str, *, is_silence: bool) -> str | None:
@@ -135,7 +142,7 @@ class _Stack:
     def list_informed(self, problem: Condition) -> set[str]:
         """Return the receivers to which the built-in alarm about disconnected services reports this problem."""
         is_disconnection = problem.cause in ("not-running", "blocked") or problem.cause.startswith("broker-")
-        is_reported = problem.kind == "service" and is_disconnection and problem.part in self._disconnected
+        is_reported = problem.kind == "service" and is_disconnection and problem.part in self._services_with_outage
         is_gap = (problem.part, problem.cause) in (("log", "unreachable"), ("bridge", "missing"))
         if is_reported or (is_gap and self._disconnected):
             return {name for rule in self._silence_rules for name in rule.to} | choose_for_outage(self._rules)

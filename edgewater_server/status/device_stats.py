@@ -29,6 +29,8 @@ class DevicePresence(TypedDict):
     """The interval that a metered or sleeping device has reported."""
     back_at: NotRequired[float]
     """When it last started after a clean shutdown or, for a gateway, returned after having been away."""
+    mapping: NotRequired[tuple[str, str]]
+    """The service and the name of the mapping that has seen it last."""
 
 
 class PresenceList(TypedDict):
@@ -143,6 +145,8 @@ def _parse_presence(entry: DeviceEntry) -> DevicePresence | None:
         presence["send_interval_s"] = send_interval_s
     if back_at := entry.get("back_at"):
         presence["back_at"] = back_at
+    if mapping := entry.get("mapping"):
+        presence["mapping"] = entry.get("part", ""), mapping
     return presence
 
 

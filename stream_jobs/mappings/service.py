@@ -54,6 +54,7 @@ from stream_jobs.service_alerts import ServiceAlertLog
 
 from .enrolled_devices import Enrollment, EnrollmentFile
 from .liveness.activity import DeviceActivity
+from .outages import MappingOutages
 from .reloader import MappingReloader
 from .settings import MappingSettings
 from .skipped_messages import SkippedMessages
@@ -129,6 +130,7 @@ class MappingService:
         self._turn_bytes = 0
 
         self._status = StatusFile(settings.run_dir or None, settings.name)
+        self._outages = MappingOutages(self._sources, self._log_writer)
         self._dead_letter_watch = DeadLetterWatch()
         self._device_files = PresenceFiles(settings.run_dir, settings.name, self._devices, self._clock.time_us())
 
@@ -452,6 +454,7 @@ class MappingService:
         status.durable_batches += self._durable_batches
         status.durable_rows += self._durable_rows
         status.unread_topics = self._skipped.report(self._sources.sessions)
+        self._outages.add_to_status(status, self._clock.monotonic_s())
 
         dead_letters = {f"mapping {entry['mapping']}": entry["dead_letters"] for entry in status.mappings}
         status.notices = self._dead_letter_watch.update(dead_letters, time.monotonic())

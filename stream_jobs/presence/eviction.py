@@ -32,7 +32,7 @@ class EvictionOrder:
             self._by_mapping[mapping].move_to_end(device.name)
         else:
             self.discard(device)
-            device.mapping = mapping
+            device.mapping = device.last_mapping = mapping
             self._by_mapping[mapping][device.name] = None
 
     def discard(self, device: TrackedDevice) -> None:

@@ -59,6 +59,7 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     back_us: int = 0
     problem_us: int = 0
     new_in: str = ""
+    mapping: str = ""
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
@@ -106,6 +107,8 @@ class TrackedDevice:
     """The mapping that has seen it, until its second transmission (see `device_floods.py`)."""
     mapping: str = ""
     """The mapping among whose devices it is counted (see `eviction.py`)."""
+    last_mapping: str = ""
+    """The mapping that has seen it last. Unlike `mapping`, this is kept when another process takes it over."""
     watched: bool = False
     forgotten: bool = False
 
@@ -226,6 +229,8 @@ class TrackedDevice:
             fields["indirect"] = True
         if self.new_in:
             fields["new_in"] = self.new_in
+        if self.last_mapping:
+            fields["mapping"] = self.last_mapping
         return fields
 
 
@@ -260,6 +265,7 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
             back_us=round(entry.get("back_at", 0) * 1e6),
             problem_us=round(entry.get("problem_at", 0) * 1e6),
             new_in=entry.get("new_in", ""),
+            mapping=entry.get("mapping", ""),
         )
     except (*DECODE_ERRORS, KeyError, UnicodeError, OverflowError):
         return None

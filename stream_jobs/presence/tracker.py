@@ -137,6 +137,7 @@ class PresenceTracker:
                 device.back_us,
                 device.problem_us,
                 device.new_in,
+                device.last_mapping,
             )
             for name, device in self._devices.items()
             if not only_changed or name in changed
@@ -176,6 +177,7 @@ class PresenceTracker:
         device.indirect = record.indirect
         device.back_us = record.back_us
         device.problem_us = record.problem_us
+        device.last_mapping = record.mapping
         device.copy_interval(record)
         if record.new_in:
             self._floods.add(device, record.new_in, is_oldest=is_oldest)

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import NotRequired, TypedDict
 
 from edgewater.limits import SHARDS
-from edgewater.status.ingest import BridgeStatus, SourceStatus
+from edgewater.status.ingest import BridgeStatus, MappingEntry, MappingStatus, SourceStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.kinds import get_service_kind
-from edgewater_server.status.device_stats import PresenceList, read_presence_list
+from edgewater_server.status.device_stats import DevicePresence, PresenceList, read_presence_list
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.problem_list import ProblemList, list_all_problems
 from edgewater_server.status.reader import observe_stack
@@ -31,6 +31,8 @@ __all__ = [
     "allow_for_workers",
     "identify_ingest_processes",
     "list_disconnected_services",
+    "list_mapping_outages",
+    "measure_audible_s",
     "read_ingest_status",
 ]
 
@@ -50,6 +52,10 @@ class IngestStatus(TypedDict):
     """It has the problems of devices only if the devices are listed."""
     disconnected: NotRequired[list[str]]
     """The bridges and mapping services that lack a connection to a broker or to the log."""
+    mappings: NotRequired[dict[tuple[str, str], MappingEntry]]
+    """The mappings that report their own outages, by service and name. A standby's entry is that of the owner."""
+    reporting_outages: NotRequired[set[str]]
+    """The services that have such mappings. Their connections concern only the devices of each mapping."""
     gaps: NotRequired[list[str]]
     """On a cluster, the ways of data about which no service reports."""
     shards: NotRequired[str]
@@ -59,7 +65,7 @@ class IngestStatus(TypedDict):
     workers_age_s: NotRequired[float]
     """How long ago the default job's slowest worker reported. It is infinite while a partition has no worker."""
     mqtt_connects: NotRequired[int]
-    """How often `bridges`, which include the mapping services, have connected to their brokers."""
+    """How often `bridges`, except for those in `reporting_outages`, have connected to their brokers."""
 
 
 StatusSource = Callable[[bool], IngestStatus]
@@ -90,9 +96,28 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
     status = _adapt_to_bridges(_adapt_to_cluster(status, stack), stack)
 
     needed = {bridge["name"] for bridge in status["bridges"]}
-    sources = [source for name, source in stack.select(SourceStatus).items() if name in needed]
+    reporting = {
+        name: service
+        for name, service in stack.select(MappingStatus).items()
+        if name in needed and service.reports_outages
+    }
+    status["reporting_outages"] = set(reporting)
+    status["mappings"] = _index_mappings(reporting)
+
+    sources = [
+        source for name, source in stack.select(SourceStatus).items() if name in needed and name not in reporting
+    ]
     status["mqtt_connects"] = sum(source.mqtt_connects for source in sources)
     return status
+
+
+def _index_mappings(services: dict[str, MappingStatus]) -> dict[tuple[str, str], MappingEntry]:
+    entries = {(name, entry["mapping"]): entry for name, service in services.items() for entry in service.mappings}
+    active = {key: entry for key, entry in entries.items() if entry.get("role") != "standby"}
+
+    # After a handover, devices are listed under their former service until the new owner has taken them over.
+    owners = {entry["mapping"]: entry for entry in active.values()}
+    return {(service, name): owners[name] for service, name in entries if name in owners} | active
 
 
 def _adapt_to_bridges(status: IngestStatus, stack: StackObservation) -> IngestStatus:
@@ -164,21 +189,37 @@ def allow_for_workers(document: IngestStatus, committed_until: datetime | None) 
 
 
 def list_disconnected_services(document: IngestStatus) -> list[str]:
-    """Return the services that should receive data from devices, but are not running or not connected."""
+    """Return the services that should receive data from devices, but are not running or not connected.
+
+    While there is one, no device counts as silent. So the list is empty if only single mappings have an outage.
+    """
     services = _list_ingest_processes(document)
-    disconnected = set()
-    for service in services:
-        if service["state"] != "running" or service["name"] in document.get("disconnected", ()):
-            disconnected.add(service["name"])
+    down = {service["name"] for service in services if service["state"] != "running"}
+    disconnected = {service["name"] for service in services if service["name"] in document.get("disconnected", ())}
     for bridge in document["bridges"]:
         if any(broker["state"] != "connected" for broker in bridge["brokers"]):
             disconnected.add(bridge["name"])
 
-    if disconnected:
-        return sorted(disconnected)
+    if down or disconnected.difference(document.get("reporting_outages", ())):
+        return sorted(down | disconnected)
     if gaps := document.get("gaps"):
         return gaps
     return [] if services else ["a bridge"]
+
+
+def list_mapping_outages(document: IngestStatus) -> dict[tuple[str, str], str]:
+    """Return the reason for each mapping that cannot hear its devices, by service and name."""
+    return {key: entry["outage"] for key, entry in document.get("mappings", {}).items() if entry.get("outage")}
+
+
+def measure_audible_s(document: IngestStatus, device: DevicePresence) -> float | None:
+    """Return for how long the device's mapping has been able to hear it, or None during an outage of that mapping.
+
+    The time is infinite if the device has no mapping, or if that has had no outage.
+    """
+    if "mapping" not in device or (entry := document.get("mappings", {}).get(device["mapping"])) is None:
+        return math.inf
+    return None if entry.get("outage") else entry.get("recovered_ago_s", math.inf)
 
 
 def identify_ingest_processes(document: IngestStatus) -> str:

@@ -1,8 +1,8 @@
 """Evaluate no-data rules: find silent devices from the last-seen times that bridges and mappings report.
 
-Silence is counted only from the time when all brokers, bridges and mappings were up. So neither their outage nor a
+Silence is counted only from the time when all bridges and mapping services were up. So neither their outage nor a
 lagging worker makes a device look silent. A restart of the alarm service alone changes nothing. Silence is measured in
-steady time (see `../timeline.py`).
+steady time (see `../timeline.py`). If a single mapping loses its source, only the timeouts of its own devices restart.
 
 The alarm of a device that belongs to a site is delayed until another device there is seen after the first was due,
 which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
@@ -31,6 +31,7 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
 from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.status.ingest import BRIEF_OUTAGE_S
 from edgewater.status.notices import Notice
 from edgewater.text.units import format_duration
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
@@ -49,7 +50,7 @@ from lake.devices.inheritance import get_inherited_keys
 from stream_jobs.jobs.state_store import StateEntries
 from stream_jobs.presence.tracker import SILENT_MIN_US, SILENT_TIMES
 
-from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services
+from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services, measure_audible_s
 from .known_devices import KnownDevices
 from .silent_buses import Child, SilentBuses
 
@@ -58,8 +59,6 @@ __all__ = ["NoDataEvaluator", "Sightings", "SteadyTime", "begin_silence", "get_s
 _PRECISION_S = 0.001
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""
-_UNOBSERVED_MAX_S = 5.0
-"""A reconnection between two evaluations that are further apart counts as an outage."""
 
 
 class SteadyTime(NamedTuple):
@@ -82,6 +81,8 @@ class Sightings(NamedTuple):
     is_complete: bool
     listening_since_s: float | None
     """The steady time since which every message would have been noticed, or None during an outage."""
+    audible_since_s: Mapping[str, float]
+    """The steady time at which the last outage of a device's mapping ended. It is infinite during that outage."""
 
 
 class _ListeningPeriod(msgspec.Struct):
@@ -131,6 +132,7 @@ class NoDataEvaluator:
         self._rule_names: list[str] = []
         self._gateways_back_s: dict[str, float] = {}
         """The steady time at which a gateway with an alarm was seen again."""
+        self._audible_since_s: dict[str, float] = {}
         self.sightings: Sightings | None = None
         """The input of the last evaluation, or None if there are no rules."""
         self.notices: list[Notice] = []
@@ -176,6 +178,7 @@ class NoDataEvaluator:
         if is_complete and "gaps" in document:  # Only a cluster's status has this key.
             devices = self._known.add_unlisted(devices, now.wall_s, device_details)
         self._update_seen(devices)
+        self._update_audible(document, devices)
 
         last_seen = dict.fromkeys(registered, listening.since if listening and is_complete else now)
         last_seen |= {name: self._seen[name] for name in devices}
@@ -184,7 +187,9 @@ class NoDataEvaluator:
             last_seen.setdefault(get_gateway(child), last_seen[child])
         gateways = {get_gateway(name) for name in children}
         listening_since_s = listening.since.steady_s if listening else None
-        self.sightings = Sightings(now, devices, self._seen, gateways, registered, is_complete, listening_since_s)
+        self.sightings = Sightings(
+            now, devices, self._seen, gateways, registered, is_complete, listening_since_s, self._audible_since_s
+        )
 
         ended = []
         for alarm in device_rules:
@@ -254,6 +259,13 @@ class NoDataEvaluator:
             if name not in self._seen or abs(self._seen[name].wall_s - device["seen_at"]) > _PRECISION_S:
                 self._seen[name] = self._convert(device["seen_at"])
 
+    def _update_audible(self, document: IngestStatus, devices: Mapping[str, DevicePresence]) -> None:
+        now_s = self._convert(document["at"]).steady_s
+        self._audible_since_s = {}
+        for name, device in devices.items():
+            if (audible_s := measure_audible_s(document, device)) != math.inf:
+                self._audible_since_s[name] = math.inf if audible_s is None else now_s - audible_s
+
     def _convert(self, wall_s: float) -> SteadyTime:
         timeline = self._timeline
         era = timeline.find_era(_to_datetime(wall_s)) if timeline.has_steps else timeline.era
@@ -280,7 +292,7 @@ class NoDataEvaluator:
         listening = self._listening
         if listening is None or listening.mqtt_connects in (None, connects):
             return False
-        return now.steady_s - listening.checked_s > _UNOBSERVED_MAX_S
+        return now.steady_s - listening.checked_s > BRIEF_OUTAGE_S
 
     def _find_end(
         self,
@@ -335,7 +347,8 @@ class NoDataEvaluator:
             return  # Nothing is overdue, or the site's alarm covers it.
 
         newest = max(last_seen.values())
-        together = bool(site) and sum(map(watches.has_own_site, last_seen)) > 1
+        audible = (name for name in last_seen if self._audible_since_s.get(name) != math.inf)
+        together = bool(site) and sum(map(watches.has_own_site, audible)) > 1
         # A device that sends only on events has no deadline, so the site's alarm does not wait for it.
         is_any_awaited = together and any(now_s <= at < math.inf for at in due.values())
         if together and not is_any_awaited and newest.steady_s <= max(due[name] for name in late):
@@ -350,6 +363,7 @@ class NoDataEvaluator:
 
     def _get_due_s(self, alarm: AlarmRule, name: str, since_s: float, devices: Mapping[str, DevicePresence]) -> float:
         """Return the steady time at which a device is overdue. It is infinite while its gateway may be the cause."""
+        since_s = max(since_s, self._audible_since_s.get(name, 0.0))
         gateway_name = get_gateway(name)
         timeout_s = alarm.silent_s or _usual_timeout_s(devices.get(name))
         if not gateway_name:

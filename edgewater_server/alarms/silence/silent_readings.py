@@ -12,7 +12,7 @@ A value that is overdue is traced to its sender, which is the device or a child'
     the device is silent                            an alarm for the device's reading
 
 Many children whose values stop together share an alarm (`silent_buses.py`). Timeouts restart when a site, gateway or
-bus returns, and when an agent starts after a clean shutdown.
+bus returns, when an outage of the sender's mapping ends, and when an agent starts after a clean shutdown.
 
 Limits: a rule visits only the devices whose last value is older than its timeout.
 """
@@ -248,6 +248,7 @@ class SilentReadingEvaluator:
             return own_alarm if has_settled and is_overdue else None
 
         restarts_s = [self._back_s.get(key, 0.0) for key in ((rule.name, sender_name, ""), (rule.name, "", site))]
+        restarts_s.append(sightings.audible_since_s.get(sender_name, 0.0))
         if sender and "back_at" in sender:
             back_at = datetime.fromtimestamp(sender["back_at"], UTC)
             restarts_s.append(self._timeline.steady.timestamp() - self._timeline.get_age_s(back_at))

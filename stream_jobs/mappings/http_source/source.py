@@ -164,6 +164,10 @@ class HttpSource:
         """Return the reasons why mappings refuse all requests."""
         return [*self._access.problems.values(), *filter(None, [self.server.relay.problem])]
 
+    def lacks_token(self, name: str) -> bool:
+        """Return True while the mapping refuses all requests because its token file is not valid."""
+        return name in self._access.problems
+
     def decode_turn(self, name: str) -> None:
         """Decode the next part of a mapping's admitted writes, and queue their rows and dead letters."""
         while self.queue.succeeded:

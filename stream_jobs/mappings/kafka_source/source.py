@@ -59,6 +59,8 @@ _PARTITIONS_INTERVAL_S = 10.0
 """The time between checks for new partitions."""
 _MISSING_TOPIC_INTERVAL_S = 1.0
 """The time between checks for a topic that does not exist yet."""
+_PROBE_INTERVAL_S = 5.0
+"""After this long without a record, the mapping checks that its cluster still answers."""
 _COMMIT_INTERVAL_S = 3600.0
 """Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
 
@@ -98,6 +100,8 @@ class KafkaMapping:
         self._uncommitted: set[int] = set()
         """The partitions whose position has not been committed yet."""
         self._committed_at_s = 0.0
+        self._is_cluster_answering = True
+        self._probe_at_s = 0.0
 
     @property
     def ready(self) -> bool:
@@ -166,6 +170,7 @@ class KafkaMapping:
             self._handler.on_connect()
             self._positions.clear()
             self._uncommitted.clear()
+            self._is_cluster_answering = True
 
             discover_at_s = 0.0
             while not self._stopping.is_set():
@@ -184,6 +189,7 @@ class KafkaMapping:
                     continue
 
                 fetched = reader.read(_READ_TIMEOUT_S)
+                self._check_cluster(reader, has_fetched=bool(fetched))
                 for partition, records in fetched.items():
                     self._process_records(reader, partition, records)
                 if not fetched:
@@ -245,8 +251,28 @@ class KafkaMapping:
         if new_partitions:
             reader.assign(self._positions)
         self.waiting_for = ""
-        self.state = "connected"
+        if self._is_cluster_answering:
+            self.state = "connected"
         return True
+
+    def _check_cluster(self, reader: TopicReader, *, has_fetched: bool) -> None:
+        """Update `state`. To the reader, a cluster that has gone away looks like a topic without new records."""
+        if not has_fetched and time.monotonic() < self._probe_at_s:
+            return
+
+        try:
+            if not has_fetched:
+                reader.offset_range(min(self._positions))
+        except RetryError as error:
+            # The reader is kept: it reconnects by itself, and a new one would need every partition to be online.
+            if self._is_cluster_answering:
+                _log.warning("mapping %s: %s", self.mapping.name, error)
+            self._is_cluster_answering = False
+        else:
+            self._is_cluster_answering = True
+
+        self.state = "connected" if self._is_cluster_answering else "disconnected"
+        self._probe_at_s = time.monotonic() + _PROBE_INTERVAL_S
 
     def _recover_position(self, reader: TopicReader, partition: int) -> int:
         """Finish the chunk that an earlier process had in flight, if any, and return the offset to continue from."""

@@ -12,8 +12,9 @@ import pytest
 from confluent_kafka import Producer
 
 from edgewater.tls.identity import client_context
-from stream_jobs.kafka_client import TopicReader
+from stream_jobs.kafka_client import SourceOffset, TopicReader
 from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
+from stream_jobs.mappings.definition.config import load_mappings
 from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated, ready, status
 from tests.support.data.certificates import Authority
 from tests.support.processes import Product, edgewater
@@ -139,6 +140,33 @@ def test_kafka_mapping_reads_a_separate_tls_cluster_with_its_own_certificate(
             ready(process)
             until(lambda: status(process)["durable_rows"] == 20, what=f"all rows\n{process.tail()}")
         assert deduplicated(embedded_log)[0] == devices.rows
+
+
+@pytest.mark.extended
+def test_kafka_mapping_reports_that_its_cluster_is_away_while_it_is_idle(
+    embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
+    with EmbeddedLog(tmp_path / "theirs", tmp_path / "theirs-run") as theirs:
+        with plant(theirs.bootstrap_servers) as devices:
+            devices.write(1)
+        keys = f'bootstrap_servers = "{theirs.bootstrap_servers}"\n'
+        with mapping(tmp_path, embedded_log.bootstrap_servers, keys=keys) as process:
+            ready(process)
+            # A commit would notice the outage, so wait for the last one.
+            group = load_mappings(tmp_path / "edgewater.toml")[0].consumer_name
+            reader = TopicReader(theirs.bootstrap_servers, TOPIC, group, client_id="test", timeout_s=DEADLINE_S)
+            with closing(reader):
+                until(lambda: SourceOffset(1) in map(reader.committed, (0, 1)), what="the commit")
+
+            theirs.kill()
+            until(lambda: not status(process)["ready"], what="the outage")
+            assert status(process)["mappings"][0]["outage"] == "its Kafka cluster does not answer"
+
+            theirs.start()
+            until(lambda: not status(process)["mappings"][0]["outage"], what="the end of the outage")
+            with closing(Plant(theirs.bootstrap_servers)) as devices:
+                devices.write(20)
+            until(lambda: status(process)["durable_rows"] == 21, what="all rows")
 
 
 @pytest.mark.extended
