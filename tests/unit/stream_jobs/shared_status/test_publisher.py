@@ -1,4 +1,4 @@
-"""Test the publisher with a fake topic."""
+"""Test the publisher with a fake topic. Its thread runs one round at a time, while the test waits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,26 @@ from stream_jobs.shared_status import publisher as publisher_module
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
 from tests.support.data.statuses import parse_statuses
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S
+
+
+class SteppedEvent(threading.Event):
+    """Replaces the event on which the publisher pauses. A pause lasts until `resume` is released or it is set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.paused = threading.Semaphore(0)
+        self.resume = threading.Semaphore(0)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        self.paused.release()
+        if not self.is_set():
+            self.resume.acquire()
+        return self.is_set()
+
+    def set(self) -> None:
+        super().set()
+        self.resume.release()
 
 
 class FakeWriter:
@@ -36,6 +55,16 @@ class FakeWriter:
         self.is_open = threading.Event()
         self.is_open.set()
         self.publisher = StatusPublisher(KafkaConnection(), lambda: self, self.clock)
+        self._pause = self.publisher._closing = SteppedEvent()
+
+    def finish_round(self) -> None:
+        """Wait until the publisher has published or failed. Its first round begins with the first status."""
+        assert self._pause.paused.acquire(timeout=DEADLINE_S)
+
+    def run_rounds(self, count: int) -> None:
+        for _ in range(count):
+            self._pause.resume.release()
+            self.finish_round()
 
     def append(self, values: Sequence[tuple[int, bytes]]) -> float:
         self.is_open.wait()
@@ -54,22 +83,24 @@ class FakeWriter:
 
 @pytest.fixture
 def topic(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWriter]:
-    monkeypatch.setattr(records, "HEARTBEAT_S", 0.002)
-    monkeypatch.setattr(publisher_module, "_RETRY_S", 0.002)
-    monkeypatch.setattr(publisher_module, "_REFUSED_RETRY_S", 0.002)
+    monkeypatch.setattr(publisher_module, "_CLOSE_TIMEOUT_S", DEADLINE_S)
     topic = FakeWriter()
     set_status_sink(topic.publisher)
     yield topic
     set_status_sink(None)
     topic.is_open.set()
     topic.publisher.close(has_stopped=False)
+    topic.publisher._thread.join(DEADLINE_S)  # close() leaves a disconnected thread, which would log in the next test.
 
 
 def test_status_without_a_run_directory_is_repeated_with_the_offset_of_the_logs_clock(topic: FakeWriter) -> None:
     topic.ahead_s = 3600
     StatusFile(None, "bridge").write(BridgeStatus(durable_rows=3))
     StatusFile(None, "bridge-devices", is_service=False).write(DevicesStatus(known=1))
-    until(lambda: len(topic.select(records.STATUS)) > 2)
+    topic.finish_round()
+    topic.run_rounds(2)
+
+    assert len(topic.select(records.STATUS)) == 3
     assert {(record.name, record.clock_offset_s) for record in topic.select(records.STATUS)} == {("bridge", 3600)}
     assert [
         records.decode_status(item.body)["durable_rows"] for item in topic.select(records.STATUS, records.ROSTER)
@@ -79,7 +110,7 @@ def test_status_without_a_run_directory_is_repeated_with_the_offset_of_the_logs_
 @pytest.mark.parametrize(("has_stopped", "state"), [(True, "stopped"), (False, "running")])
 def test_last_status_reaches_the_roster(topic: FakeWriter, has_stopped: bool, state: str) -> None:
     StatusFile(None, "gateway").write(GatewayStatus(state="running"))
-    until(lambda: topic.select(records.STATUS))
+    topic.finish_round()
     topic.publisher.close(has_stopped=has_stopped)
     states = [records.decode_status(record.body)["state"] for record in topic.select(records.STATUS, records.ROSTER)]
     assert states == ["running", state]
@@ -109,31 +140,46 @@ def test_refusal_is_logged_once_and_is_a_warning_in_the_status_until_it_ends(
     topic.error = StopError("not authorized")
     status = StatusFile(tmp_path, "bridge")
     status.write(BridgeStatus())
-    until(lambda: topic.failures > 3)
+    topic.finish_round()
+    topic.run_rounds(3)
+    assert topic.failures == 4
     assert list_warnings() == ["other machines cannot see the status of bridge: not authorized"]
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
+
     topic.error = None
-    until(lambda: not list_warnings())
+    topic.run_rounds(1)
+    assert not list_warnings()
 
 
 def test_unavailable_log_is_reported_only_if_it_lasts(topic: FakeWriter) -> None:
     topic.error = RetryError("connection refused")
     StatusFile(None, "bridge").write(BridgeStatus())
-    until(lambda: topic.failures > 3)
+    topic.finish_round()
+    topic.run_rounds(3)
+    assert topic.failures == 4
     assert not topic.publisher.problem
+
     topic.clock.advance(20)
-    until(lambda: topic.publisher.problem == "connection refused")
+    topic.run_rounds(1)
+    assert topic.publisher.problem == "connection refused"
 
 
 def test_failure_makes_the_next_device_list_a_complete_one(topic: FakeWriter) -> None:
     publisher = topic.publisher
     StatusFile(None, "bridge").write(BridgeStatus())
-    until(lambda: publisher.accepts_devices)
+    topic.finish_round()
+    assert publisher.accepts_devices
+
     publisher.put_devices(DeviceList([], 0.0, is_complete=True))
-    until(lambda: topic.select(records.DEVICES))
+    topic.run_rounds(1)
+    assert len(topic.select(records.DEVICES)) == 1
     assert not publisher.needs_complete_list
+
     topic.error = RetryError("timeout")
-    until(lambda: not publisher.accepts_devices)
+    topic.run_rounds(1)
+    assert not publisher.accepts_devices
+
     topic.error = None
-    until(lambda: publisher.accepts_devices)
+    topic.run_rounds(1)
+    assert publisher.accepts_devices
     assert publisher.needs_complete_list
