@@ -325,6 +325,7 @@ class EmbeddedBroker:
         changed = set() if self._logins is None else self._logins.reload()
         if self._enrollment is not None:
             self._enrollment.update(() if self._logins is None else self._logins.sensors)
+            self.refusals.lasting_alerts = self._enrollment.problems
         if self._logins is None or not changed:
             return
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
+from collections.abc import Sequence
 from typing import Any
 
 from edgewater.errors import quote_value
@@ -33,6 +34,8 @@ class DenialTracker:
         self._senders = DeadLetterQuotas()
         self._latest_by_user: OrderedDict[str, dict[str, Any]] = OrderedDict()
         self._alerts = ServiceAlertLog()
+        self.lasting_alerts: Sequence[str] = ()
+        """The broker's problems that still hold. The status shows them until they are replaced."""
         self._dropped = 0
         self._last_drop: DropEntry | None = None
 
@@ -79,7 +82,7 @@ class DenialTracker:
         return {
             "refused": self.count,
             "refused_names": list(self._latest_by_user.values()),
-            **self._alerts.get_status_fields(),
+            **self._alerts.get_status_fields(self.lasting_alerts),
             "dropped": self._dropped,
             "last_drop": self._last_drop,
         }

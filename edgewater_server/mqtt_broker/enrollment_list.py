@@ -42,7 +42,8 @@ class EnrollmentList:
         self._folder = folder
         self._database = Path(settings.passwords).with_name(DATABASE) if settings.passwords else None
         self._database_version: FileVersion = None
-        self._reported_problems: set[str] = set()
+        self.problems: list[str] = []
+        """Why the last `update()` has left the list out of date."""
 
         self._written: Enrollment | None = None
         try:
@@ -57,6 +58,13 @@ class EnrollmentList:
 
     def update(self, logins: Collection[str]) -> None:
         """Write the list if the logins or the certificates have changed."""
+        earlier_problems, self.problems = self.problems, []
+        self._write_if_changed(logins)
+        for problem in self.problems:
+            if problem not in earlier_problems:
+                _log.error("%s", problem)
+
+    def _write_if_changed(self, logins: Collection[str]) -> None:
         if not logins and self._written == Enrollment():
             return  # There has never been a password.
 
@@ -96,6 +104,5 @@ class EnrollmentList:
             self._current = msgspec.structs.replace(self._current, machines=machines)
 
     def _report(self, problem: str) -> None:
-        if problem not in self._reported_problems:
-            self._reported_problems.add(problem)
-            _log.error("%s; until that works, the mappings do not learn which devices were enrolled since", problem)
+        consequence = "until that works, the mappings do not learn which devices were enrolled since"
+        self.problems.append(f"{problem}; {consequence}")

@@ -1,11 +1,13 @@
 """Carry the retained messages from an orderly stop of the broker to its next start.
 
 The file exists only in between. A copy that outlived a crash, or came from a backup, would revive outdated commands
-such as an alarm's `ON`. It holds a CRC-32 and a msgpack array of `_SavedMessage`.
+such as an alarm's `ON`. It holds a CRC-32 and a msgpack array of `_SavedMessage`. An empty file, which fits on a
+full disk, tells the next start that the messages could not be saved.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import time
 import zlib
@@ -39,7 +41,7 @@ class _SavedMessage(msgspec.Struct, frozen=True, gc=False):
 
 
 def save_retained(run_dir: Path, messages: Sequence[Message]) -> None:
-    """Write the messages for the next start. A failure is logged, because the broker is stopping."""
+    """Write the messages for the next start. A failure is logged, and raises an alert at that start."""
     if not messages:
         return
 
@@ -51,6 +53,8 @@ def save_retained(run_dir: Path, messages: Sequence[Message]) -> None:
             file.write(body)
     except OSError as error:
         _log.error("cannot save %s in %s: %s", count_of(len(messages), "retained message"), path, error.strerror)
+        with contextlib.suppress(OSError):  # The log has the cause already.
+            path.touch(0o600)
 
 
 def take_retained(run_dir: Path, alert: Callable[[str], None]) -> list[Message]:
@@ -79,6 +83,9 @@ def take_retained(run_dir: Path, alert: Callable[[str], None]) -> list[Message]:
 
 
 def _decode(data: bytes) -> list[_SavedMessage]:
+    if not data:
+        raise msgspec.DecodeError("they could not be saved when the broker stopped")
+
     body = memoryview(data)[_CHECKSUM_BYTES:]
     if int.from_bytes(data[:_CHECKSUM_BYTES]) != zlib.crc32(body):
         raise msgspec.DecodeError("the checksum is wrong")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 import time
+from unittest import mock
 
 import pytest
 
@@ -98,5 +100,21 @@ def test_damaged_file_is_reported_and_the_broker_starts_without_it(tmp_path, dam
         async with run_broker(tmp_path, "") as broker:
             assert await list_retained(broker) == []
             assert "were not loaded" in str(broker.refusals.status_fields()["alarms"])
+
+    asyncio.run(scenario())
+
+
+def test_messages_that_a_full_disk_has_cost_are_reported_by_the_next_start_only(tmp_path, monkeypatch):
+    async def scenario():
+        with monkeypatch.context() as patch:
+            async with run_broker(tmp_path, "") as broker:
+                publish(broker, "hall/target", retain=True)
+                patch.setattr("os.fsync", mock.Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+
+        async with run_broker(tmp_path, "") as broker:
+            assert await list_retained(broker) == []
+            assert "could not be saved" in str(broker.refusals.status_fields()["alarms"])
+        async with run_broker(tmp_path, "") as broker:
+            assert broker.refusals.status_fields()["alarms"] == []
 
     asyncio.run(scenario())

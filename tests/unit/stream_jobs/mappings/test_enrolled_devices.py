@@ -1,12 +1,16 @@
 """A login's messages store no rows for another enrolled device, by the list that the broker writes."""
 
 import contextlib
+import errno
 import time
+from unittest import mock
 
 import pytest
 
 from edgewater.errors import StopError
+from edgewater.status.brokers import MqttStatus
 from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.database import DATABASE
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.sensor_passwords import PASSWORDS, add_sensor
 from edgewater_server.mqtt_broker.acl import AccessControlList
@@ -116,3 +120,27 @@ def test_damaged_list_stops_its_reader_until_the_broker_starts_again(folder):
         EnrollmentFile(folder).read()
     EnrollmentList(folder, MqttSettings()).update(["oak"])
     assert EnrollmentFile(folder).read().logins == {"oak"}
+
+
+def test_list_that_cannot_be_updated_is_an_alert_until_it_can(tmp_path, caplog):
+    def list_alerts():
+        broker.reload_passwords()
+        return [condition.text for condition in MqttStatus(**broker.refusals.status_fields()).find_warnings("mqtt")]
+
+    passwords = tmp_path / "ca" / PASSWORDS
+    CertificateAuthority.create(passwords.parent, 86_400, int(time.time())).close()
+    source = SessionSource(JournalAccess(tmp_path, "key"), lambda: None)
+    broker = EmbeddedBroker(MqttSettings(passwords=str(passwords)), AccessControlList([]), source)
+    add_sensor(passwords, "oak")
+
+    with mock.patch("os.fsync", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        (alert,) = list_alerts()
+        assert list_alerts() == [alert]
+    assert f"cannot write {tmp_path / ENROLLMENT_FILE}: No space left on device" in alert
+    assert caplog.text.count("No space left") == 1
+    assert list_alerts() == []
+    assert EnrollmentFile(tmp_path).read().logins == {"oak"}
+
+    passwords.with_name(DATABASE).write_text("not a database" * 100)
+    (alert,) = list_alerts()
+    assert "cannot read" in alert
