@@ -71,7 +71,7 @@ def open_job_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -
     """Return a job's table or view, or None before its first row. Raise RejectError if panels cannot show it."""
     jobs = _get_jobs_by_table(snapshot)
     if name not in jobs:
-        raise RejectError(f"no job has a table or view {quote_value(name)}{_suggest(name, list(jobs))}")
+        raise RejectError(_explain_missing_table(snapshot, name, list(jobs)))
 
     tables = list_tables(snapshot, limits, only=[name], is_confined=True)
     if not tables:
@@ -186,6 +186,15 @@ def _build_figures(cell: str, *, is_number: bool) -> str:
 
 def _get_jobs_by_table(snapshot: InternalSnapshot) -> dict[str, str]:
     return {entry.name: entry.job_name for entry in snapshot.catalog if entry.name not in BUILTIN_TABLES}
+
+
+def _explain_missing_table(snapshot: InternalSnapshot, name: str, job_tables: list[str]) -> str:
+    text = (
+        f"no job has a table or view {quote_value(name)}; if it was renamed or removed, choose another for this panel"
+    )
+    if name in snapshot.tables:
+        text += "; its rows are still in the lake, where an SQL panel can read them"
+    return text + _suggest(name, job_tables)
 
 
 def _find_field(schema: pa.Schema, name: str) -> pa.Field | None:

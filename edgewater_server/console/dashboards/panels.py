@@ -65,6 +65,7 @@ from .groups import find_chart_of
 from .histories import NUMBER_TABLES, STATE_TABLES, Histories
 from .job_delays import select_delays
 from .job_panels import JobPanelReader, TimeGrid
+from .pacing import PAUSE_MAX_S
 from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
@@ -360,7 +361,7 @@ class _PanelReader:
         except QueryTimeoutError:
             raise RejectError(
                 f"the query ran out of time: a panel has {SQL_TIMEOUT_S:g} s, and all SQL panels together "
-                f"{SQL_TOTAL_S:g} s; {advice}"
+                f"{SQL_TOTAL_S:g} s; {advice}. The panel is tried again within {PAUSE_MAX_S / 60:g} minutes."
             ) from None
         finally:
             self._sql_left_s -= time.monotonic() - started_s - count_lost_s(started_s)

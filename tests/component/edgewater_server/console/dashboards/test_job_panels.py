@@ -7,6 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -170,6 +171,21 @@ def test_unusable_name_is_explained(snapshot: InternalSnapshot, change: dict[str
     assert message in query(snapshot, TOTAL | change)[0]["error"]
 
 
+def test_panel_says_that_its_table_or_view_was_renamed_or_removed(tmp_path: Path) -> None:
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        lake.write({"costs": make_rows({OCTOBER_S: 1.0})})
+        for table, view in (("costs", "daily"), ("prices", "by_day")):
+            job = build_job("energy", "view", **{view: VIEWS["plain"]})
+            add_step(job, table)
+            register_job(lake, job)
+        of_table, of_view = query(lake.snapshot(), TOTAL, TOTAL | {"stream": "daily"})
+
+    assert "renamed or removed" in of_table["error"]
+    assert "its rows are still in the lake" in of_table["error"]
+    assert "renamed or removed" in of_view["error"]
+    assert "still in the lake" not in of_view["error"]
+
+
 def test_list_has_the_tables_and_views_of_jobs_with_device_and_time(snapshot: InternalSnapshot) -> None:
     streams = {item.pop("stream"): item for item in list_job_columns(snapshot)}
     assert list(streams) == ["costs", "dated", "gaps", "kept", "plain", "viewed"]
@@ -197,7 +213,9 @@ def test_day_of_a_view_is_read_confined_from_one_file(
 
 def test_panel_has_the_time_limit_of_sql(snapshot: InternalSnapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(panels, "SQL_TIMEOUT_S", 1e-9)
-    assert "ran out of time" in query(snapshot, TOTAL)[0]["error"]
+    error = query(snapshot, TOTAL)[0]["error"]
+    assert "ran out of time" in error
+    assert "tried again within 5 minutes" in error
 
 
 def test_total_of_a_view_says_that_its_input_has_expired(
