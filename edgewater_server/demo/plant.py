@@ -71,7 +71,13 @@ def run_plant(folder: Path) -> int:
         options = apply_project(UpOptions(config=SETTINGS_FILE, agents=agents))
         if not (options.files or options.functions or options.jobs):  # Earlier releases wrote no [project] table.
             options = replace(options, files=(Path("oven.py"), Path("bakery.py")), follows_project=False)
-        return UpCommand(options).run(lambda stack, console_url: _set_up(folder, stack, console_url))
+        return UpCommand(options).run(lambda stack, console_url: _set_up(folder, stack, console_url), _import_devices)
+
+
+def _import_devices(stack: Stack) -> None:
+    """Give the ovens their names and limits before they start, because the first alarm follows within seconds."""
+    if not _SET_UP_MARK.exists():
+        _run_command(stack, "devices", "import", "devices.csv", "--new")
 
 
 def _set_up(folder: Path, stack: Stack, console_url: str) -> str:
@@ -79,7 +85,6 @@ def _set_up(folder: Path, stack: Stack, console_url: str) -> str:
     if not _SET_UP_MARK.exists():
         if not (DIRECTORY_DEFAULT / "import").exists():  # Otherwise an interrupted import continues with its file.
             _write_history(time.time())
-        _run_command(stack, "devices", "import", "devices.csv", "--new")
         _run_command(stack, "import", str(_HISTORY), "--device-column", "device")
         _SET_UP_MARK.touch()
     if not console_url:

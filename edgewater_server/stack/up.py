@@ -138,10 +138,13 @@ class UpCommand:
         self._status = StatusFile(None, "up")
         self._log_forwarder = LogForwarder(self._stack.supervisor.run_dir) if wants_json_logs() else None
 
-    def run(self, set_up: Callable[[Stack, str], str] | None = None) -> int:
+    def run(
+        self, set_up: Callable[[Stack, str], str] | None = None, before_functions: Callable[[Stack], None] | None = None
+    ) -> int:
         """Run until SIGINT or SIGTERM, and return the exit status. Raise StopError if a required service cannot run.
 
         `set_up` is called with the running stack and the console's address. It returns a text to replace the banner.
+        `before_functions` is called once the lake exists, and before any function sends a reading.
         """
         interrupt_on_stop_signals()
         process_health.add_readiness_check(self._find_ingestion_problem)
@@ -151,7 +154,7 @@ class UpCommand:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._last_run.keep()
                 self._on_check()
-                addresses = self._start()
+                addresses = self._start(before_functions)
                 self._stack.supervisor.require_only(_INGESTION)
                 self._state = "running"
                 self._write_status()
@@ -213,7 +216,7 @@ class UpCommand:
 
     # Starting
 
-    def _start(self) -> StackAddresses:
+    def _start(self, before_functions: Callable[[Stack], None] | None) -> StackAddresses:
         options = self.options
         stack = self._stack
         assert stack.lock is not None, "entered"
@@ -285,6 +288,9 @@ class UpCommand:
             self._ports |= start_controller(stack, addresses, access, self._gateway, saved_ports, self._log_event)
         stack.lock.save_ports(self._ports)
         self._start_jobs_mapping_and_alarms()
+        if before_functions is not None:
+            stack.wait_for_log_client("worker")
+            before_functions(stack)
         self._programs.start_functions()
         if urls := self._get_http_urls():
             stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})

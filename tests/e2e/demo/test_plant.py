@@ -90,6 +90,10 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         raised = {alarm["alarm"]: alarm for alarm in map(json.loads, alarms.read_text().splitlines())}
         assert (raised["too hot"]["device"], raised["too hot"]["bound"]) == ("oven-3", "220.0")
         assert raised["fault"]["device"] == "oven-3"
+        assert all("Oven 3" in alarm["text"] for alarm in raised.values())
+        # That holds on a busy machine only if the ovens have their names before their first reading.
+        named_at = "SELECT max(changed_at) FROM edgewater_devices"
+        assert list_devices(folder, f"FROM readings WHERE function = 'oven' AND ts < ({named_at})") == []
         # An oven bakes six times a day, with a mean of about 8 kW.
         until(lambda: query(folder, "FROM (SHOW TABLES) WHERE name = 'batches'"), what="the stateful step")
         until(lambda: list_devices(folder, "FROM batches GROUP BY ALL HAVING count(*) >= 5") == OVENS, what="batches")
