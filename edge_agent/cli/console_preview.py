@@ -39,6 +39,7 @@ from edgewater.file_formats.planning.source_summary import summarize_source
 from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.reader import read_batches, reading_name
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.fixed_phrases import is_zone_note
 from edgewater.settings.project import read_project_timezone
 
 __all__ = ["build_preview"]
@@ -93,8 +94,8 @@ def _describe_table(plan: Plan, path: Path, options: FileOptions, store: Preview
         "first_at": plan.first_us / 1e6,
         "last_at": plan.last_us / 1e6,
         "zone": plan.time.zone,
-        "zone_is_open": bool(options.timezone) or any(note.endswith("(--timezone)") for note in plan.notes),
-        "notes": [_truncate(note) for note in plan.notes if not note.endswith("(--timezone)")]
+        "zone_is_open": bool(options.timezone) or any(is_zone_note(note) for note in plan.notes),
+        "notes": [_truncate(note) for note in plan.notes if not is_zone_note(note)]
         + [_truncate(f"left out: {part}") for part in plan.left_out],
         "unreadable": _find_unreadable_lines(plan, path),
     }

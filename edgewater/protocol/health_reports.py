@@ -12,7 +12,6 @@ Limits: a report has at most MESSAGE_BYTES_MAX, and each of its texts at most PR
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 import msgspec
@@ -20,6 +19,13 @@ import msgspec
 from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.protocol.fixed_phrases import (
+    PROBLEM_SEPARATOR,
+    format_function_problem,
+    format_omitted_functions,
+    get_failing_function,
+    split_problems,
+)
 
 __all__ = [
     "INTERVAL_MAX_S",
@@ -27,10 +33,8 @@ __all__ = [
     "HealthReport",
     "decode_report",
     "encode_report",
-    "get_failing_function",
     "join_problems",
     "make_report",
-    "split_problems",
 ]
 
 _VERSION = 1
@@ -38,9 +42,6 @@ MESSAGE_BYTES_MAX = 4 * 1024
 PROBLEM_CHARACTERS_MAX = 300
 INTERVAL_MAX_S = 7 * 86_400
 
-_SEPARATOR = " | "
-_BEFORE_FUNCTION = re.compile(r" \| (?=functions? )")
-_FUNCTION = re.compile(r"function (.+?): ")
 _FIRST_PROBLEM_CHARACTERS_MIN = 80
 
 
@@ -74,18 +75,7 @@ def join_problems(problems: Iterable[str]) -> str:
     distinct = dict.fromkeys(part for problem in problems for part in split_problems(problem))
     of_agent = "; ".join(problem for problem in distinct if not get_failing_function(problem))
     of_functions = [problem for problem in distinct if get_failing_function(problem)]
-    return _SEPARATOR.join(filter(None, (of_agent, *of_functions)))
-
-
-def split_problems(text: str) -> list[str]:
-    """Return the problems in a report's text. That of an older agent has at most one."""
-    return _BEFORE_FUNCTION.split(text) if text else []
-
-
-def get_failing_function(problem: str) -> str:
-    """Return the name of the function that has the problem, or "" if it is not a function's."""
-    match = _FUNCTION.match(problem)
-    return match[1] if match else ""
+    return PROBLEM_SEPARATOR.join(filter(None, (of_agent, *of_functions)))
 
 
 def _shorten_problems(text: str) -> str:
@@ -98,8 +88,8 @@ def _shorten_problems(text: str) -> str:
         parts = [_shorten_problem(problems[0], max(width, _FIRST_PROBLEM_CHARACTERS_MIN))]
         parts += [_shorten_problem(problem, width) for problem in problems[1:count]]
         if count < len(problems):
-            parts.append(f"functions that fail too: {len(problems) - count} more")
-        return _SEPARATOR.join(parts)
+            parts.append(format_omitted_functions(len(problems) - count))
+        return PROBLEM_SEPARATOR.join(parts)
 
     count = 1
     while count < len(problems) and len(fit(count + 1, 0)) <= PROBLEM_CHARACTERS_MAX:
@@ -113,8 +103,9 @@ def _shorten_problems(text: str) -> str:
 
 def _shorten_problem(problem: str, width: int) -> str:
     """Cut a problem to `width` characters, but keep the name of its function."""
-    subject = _FUNCTION.match(problem)
-    kept = max(width - len("..."), subject.end() if subject else 0)
+    function = get_failing_function(problem)
+    subject = format_function_problem(function, "") if function else ""
+    kept = max(width - len("..."), len(subject))
     return problem if len(problem) <= kept + len("...") else problem[:kept] + "..."
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NotRequired, TypedDict
 
 import msgspec
+
+from edgewater.protocol.fixed_phrases import parse_receiver_failure
 
 from .base import Count, Number, Status, Time
 from .conditions import Condition, make_warning
@@ -25,8 +26,6 @@ __all__ = [
     "SupervisedService",
     "UpStatus",
 ]
-
-_RECEIVER_FAILURE = re.compile(r"\[to\.(?P<name>.*?)\]: (?P<reason>.*)", re.DOTALL)
 
 
 class SupervisedService(TypedDict):
@@ -101,8 +100,8 @@ class AlarmsStatus(Status):
 
     def list_receiver_failures(self) -> list[tuple[str, str]]:
         """Return the name of each failing receiver, with the reason."""
-        matches = map(_RECEIVER_FAILURE.fullmatch, self.failing_receivers)
-        return [(match["name"], match["reason"]) for match in matches if match]
+        failures = map(parse_receiver_failure, self.failing_receivers)
+        return [failure for failure in failures if failure is not None]
 
     def find_problems(self, part: str) -> Iterator[Condition]:
         for name, reason in self.list_receiver_failures():

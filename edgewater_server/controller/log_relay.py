@@ -11,6 +11,7 @@ from typing import Any
 
 from edgewater.errors import RejectError, RetryError, quote_value, redact_url
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.fixed_phrases import is_no_call_rule
 from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater_server.gateway.client import create_connection
@@ -37,7 +38,7 @@ def fetch_device_log(gateway: str, identity: Path, device: str, after: str) -> A
 
         if response.status != http.HTTPStatus.OK:
             reason = str(document["error"])
-            if response.status == http.HTTPStatus.FORBIDDEN and CONTROLLER_SERVICE in reason:
+            if response.status == http.HTTPStatus.FORBIDDEN and is_no_call_rule(reason, CONTROLLER_SERVICE):
                 raise RejectError(
                     f'{reason}; add a [[calls]] rule with function = "@logs" and callers = "{CONTROLLER_SERVICE}" '
                     "to the gateway's settings file"

@@ -33,6 +33,7 @@ from edgewater.protocol.call_messages import (
     error_reply,
     json_reply,
 )
+from edgewater.protocol.fixed_phrases import format_no_call_rule
 from edgewater.protocol.http_headers import combine_headers, remove_hop_headers
 from edgewater.protocol.names import check_device, check_function
 from edgewater.system.network.listen_addresses import is_loopback
@@ -167,9 +168,7 @@ def _parse_request(scope: _Message, headers: list[tuple[str, str]], caller: str,
     check_function(function.removeprefix("@") if device and check_device(device) else function)
     rule = find_call_rule(rules, caller, function, device)
     if rule is None:
-        raise _RequestRejectedError(
-            403, f"no rule of [[calls]] lets {caller} call {function}{device and f' on {device}'}"
-        )
+        raise _RequestRejectedError(403, f"{format_no_call_rule(caller)} call {function}{device and f' on {device}'}")
     combined = combine_headers(headers)
     query = scope["query_string"].decode("latin-1")
     try:

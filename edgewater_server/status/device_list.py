@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
-from edgewater.protocol.health_reports import get_failing_function, split_problems
+from edgewater.protocol.fixed_phrases import get_failing_function, split_problems
 from edgewater.text.name_patterns import FLOOD_NAMES_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
+from edgewater.protocol.fixed_phrases import get_stuck_function
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.conditions import LOSS_REPORT_S, Condition, make_warning
 from edgewater.status.ingest import DevicesStatus
@@ -23,7 +24,7 @@ def list_stuck_call_warnings(section: DeviceSection) -> list[Condition]:
     by_function = defaultdict[str, list[DeviceStats]](list)
     for device in section["devices"]:
         if device["stuck_call"]:
-            by_function[device["stuck_call"].partition(" ")[0]].append(device)
+            by_function[get_stuck_function(device["stuck_call"])].append(device)
     warnings = []
     for function in sorted(by_function)[:WARNINGS_MAX]:
         first = min(by_function[function], key=lambda device: device["device"])

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from edgewater.protocol.fixed_phrases import parse_rejecting_table
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns, escape_text
 
@@ -47,7 +48,7 @@ def format_details(
     reason = [escape_text(line.expandtabs()) for line in (letter["reason"] or "(none)").splitlines()]
     payload = letter["payload"]
     if is_of_stateful_step(letter):
-        heading = "rejected result" if (letter["reason"] or "").startswith("table ") else "input row"
+        heading = "rejected result" if parse_rejecting_table(letter["reason"] or "") else "input row"
         content = _format_row(payload, ellipsis)
     else:
         heading = f"payload, {count_of(len(payload or b''), 'byte')}"

@@ -11,13 +11,13 @@ Limits: a listing returns no payloads. At most SHOWN_BYTES_MAX bytes of a payloa
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.fixed_phrases import parse_failed_step, parse_step_traceback
 from edgewater.text.tables import escape_text
 from lake.derived.catalog import find_job_id
 from lake.internal_snapshot import InternalSnapshot
@@ -40,7 +40,6 @@ __all__ = [
 SHOWN_BYTES_MAX = 4096
 _HEX_BYTES_PER_LINE = 16
 _HASH_CHARACTERS = 12
-_RAISED_PATTERN = re.compile(r"(step \S+) raised\n")
 
 LOG_POSITION_SQL = """concat_ws('/', topic, "partition", "offset")"""
 """A SQL expression over `dead_letters` that gives a dead letter's position in the message log."""
@@ -146,13 +145,13 @@ def format_step_letter_id(table: str, payload: bytes) -> str:
 def summarize_reason(reason: str | None) -> str:
     """Return a reason on one line. For a step that raised, this is the step's name and the exception."""
     reason = (reason or "").strip()
-    match = _RAISED_PATTERN.match(reason)
-    if match is None:
+    traceback = parse_step_traceback(reason)
+    if not traceback:
         return reason.partition("\n")[0]
     # The exception follows the last frame, whose lines are indented. Its message may have more lines.
-    after_frames = reason[match.end() :].rpartition('\n  File "')[2].splitlines()
+    after_frames = traceback.rpartition('\n  File "')[2].splitlines()
     lines = [line for line in after_frames[1:] if line[:1].strip()] or after_frames[-1:]
-    return f"{match[1]}: {lines[0]}"
+    return f"step {parse_failed_step(reason)}: {lines[0]}"
 
 
 def format_payload(payload: bytes | None) -> list[str]:

@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from edgewater.protocol.fixed_phrases import HAD_NO_ZONE
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.units import format_duration
 from lake.derived import remedies
 from lake.derived.plan import Neighbors, Plan, Scan, sum_shifts
 from lake.derived.progress import RETENTION, Progress, ProgressStore, Retention
-from lake.derived.zone_columns import HAD_NO_ZONE
 from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError
-from edgewater.protocol.fixed_phrases import format_pause
+from edgewater.protocol.fixed_phrases import HAD_NO_ZONE, NO_ZONE, format_pause
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
@@ -42,7 +42,6 @@ from lake.derived.plan import Plan
 from lake.derived.progress import Progress, Retention
 from lake.derived.readers import is_input_backfilling
 from lake.derived.slicing import Slicer, find_uncommitted_region
-from lake.derived.zone_columns import HAD_NO_ZONE, NO_ZONE
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.tables.row_regions import format_time

@@ -13,15 +13,13 @@ from functools import lru_cache
 import msgspec
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import NO_ZONE
 from lake.query.engine import open_in_memory_session
 from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["HAD_NO_ZONE", "NO_ZONE", "find_zone_argument", "guard_zones", "is_text"]
+__all__ = ["find_zone_argument", "guard_zones", "is_text"]
 
-NO_ZONE = "a row's time zone is NULL; give its device or site a zone, or write coalesce(zone, 'UTC')"
-HAD_NO_ZONE = "a row has had no time zone; write coalesce(zone, 'UTC')"
-"""Why a table without retention has changed to a full refresh, which needs no such error."""
 
 _CACHED_TYPES_MAX = 256
 _ZONE_POSITIONS = {("time_bucket", 3): 2, ("timezone", 2): 0}

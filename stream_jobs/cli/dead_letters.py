@@ -192,7 +192,7 @@ def _warn_about_stale_jobs(
     letters: Sequence[Mapping[str, Any]],
 ) -> None:
     """Name the jobs whose tables do not pick up the replayed rows automatically."""
-    from stream_jobs.worker.positions.upgrade_offsets import was_too_new
+    from edgewater.protocol.fixed_phrases import was_too_new
 
     omitted_jobs = sorted(
         {job for (job, _), position in positions.items() if position.topic_id}.difference(replayed_jobs)

@@ -25,19 +25,20 @@ from msgspec.structs import replace
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.protocol.child_batches import count_child_rows, is_child_batch, split_children
 from edgewater.protocol.dedup import Outcome, Verdict
+from edgewater.protocol.fixed_phrases import parse_failed_step, was_too_new
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from lake.devices.tombstones import Tombstones
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
 from stream_jobs.jobs.column_converter import ColumnConverter
-from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job, parse_failed_step
+from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
 from stream_jobs.mappings.enrolled_devices import Enrollment
 from stream_jobs.mappings.writing.batch_rows import BatchColumns
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skipping_jobs, was_too_new
+from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skipping_jobs
 from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows
 from stream_jobs.worker.rows.decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
 from stream_jobs.worker.rows.erased_devices import is_erased

@@ -7,31 +7,27 @@ the values that it lists, or none. A letter stays while it has a row that its se
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.dead_letter_records import TEXT_CHARACTERS_MAX
+from edgewater.protocol.fixed_phrases import (
+    PARTIAL_REASON_PREFIX,
+    format_mapping_prefix,
+    parse_mapping_reason,
+)
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.partial_letters import (
     DEVICE_PATH_PREFIX,
-    PARTIAL_REASON_PREFIX,
-    REFUSED_REASON_PREFIX,
     decode_partial_payload,
     describe_left_out,
     encode_partial_payload,
 )
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.enrolled_devices import Enrollment
-from stream_jobs.mappings.formats.line_protocol import find_line_precision
 
 __all__ = ["DecodedLetter", "RemainingLetter", "decode_letter"]
-
-_REASON_PATTERN = re.compile(
-    rf"(?:(?P<partial>{PARTIAL_REASON_PREFIX})|(?P<refused>{REFUSED_REASON_PREFIX}))?mapping (?P<name>\S+): "
-)
-"""Matches the prefix that the mapping service gives to the reasons of its dead letters."""
 
 
 class RemainingLetter(NamedTuple):
@@ -56,27 +52,26 @@ def decode_letter(
     enrollment: Enrollment | None,
 ) -> DecodedLetter:
     """Raise RejectError if the letter's mapping is unavailable, or the letter must stay as it is."""
-    match = _REASON_PATTERN.match(reason)
-    if match is None:
+    rejection = parse_mapping_reason(reason)
+    if rejection is None:
         raise RejectError("a bridge rejected it when it arrived over MQTT; an agent keeps its unacknowledged batches")
-    mapping = next((mapping for mapping in mappings if mapping.name == match["name"]), None)
+    mapping = next((mapping for mapping in mappings if mapping.name == rejection.mapping), None)
     if mapping is None:
-        raise RejectError(f"mapping {match['name']} rejected it; name the file that has it with --config")
-    precision = find_line_precision(reason[match.end() :])
+        raise RejectError(f"mapping {rejection.mapping} rejected it; name the file that has it with --config")
 
     paths = None
     devices: set[str] = set()
-    if match["partial"]:
+    if rejection.is_partial:
         paths, payload = decode_partial_payload(payload)
         devices = {path.removeprefix(DEVICE_PATH_PREFIX) for path in paths if path.startswith(DEVICE_PATH_PREFIX)}
     if devices:
         paths = None
-    if enrollment is None and (devices or match["refused"]):
+    if enrollment is None and (devices or rejection.is_refused):
         raise RejectError("its sender must be checked against the enrolled devices; name the folder of `up` with --dir")
 
     decoder = MessageDecoder(mapping, payload_bytes_max, paths)
     try:
-        items, remaining = _decode_message(decoder, topic, payload, received_us, precision)
+        items, remaining = _decode_message(decoder, topic, payload, received_us, rejection.precision)
     except DecodeError as error:
         raise RejectError(f"mapping {mapping.name}: {error}") from None
 
@@ -88,7 +83,7 @@ def decode_letter(
     if sender is not None and (refused := sender.list_refused(item.device for item in items)):
         raise RejectError(f"mapping {mapping.name}: {sender.describe_refusal(refused[0])}")
 
-    if remaining and (match["partial"] or not items):
+    if remaining and (rejection.is_partial or not items):
         raise RejectError(remaining[0].reason)
     if not items:
         raise RejectError(f"mapping {mapping.name} now produces no rows for it")
@@ -100,7 +95,7 @@ def decode_letter(
 def _decode_message(
     decoder: MessageDecoder, topic: str, payload: bytes, received_us: int, precision: str
 ) -> tuple[list[DecodedItem], list[RemainingLetter]]:
-    prefix = f"mapping {decoder.mapping.name}: "
+    prefix = format_mapping_prefix(decoder.mapping.name)
     remaining = []
     incomplete: Sequence[tuple[bytes, DecodedItem, str]] = ()
     if decoder.mapping.format == "influx":

@@ -12,6 +12,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import parse_failed_step, parse_rejecting_table
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
@@ -20,7 +21,7 @@ from lake.derived.sources import describe_source
 from lake.derived.stored_tables import INTERVAL_S
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
-from stream_jobs.jobs.job import Job, parse_failed_step
+from stream_jobs.jobs.job import Job
 
 from .registration import register_job
 from .sql_engine import SqlEngine
@@ -117,9 +118,8 @@ def _read_failures(snapshot: InternalSnapshot, job: Job) -> Iterator[tuple[str, 
     steps = {table: step.name for step in job.stateful_steps for table in step.tables}
     letters = snapshot.query("SELECT reason, payload FROM dead_letters WHERE job = ?", [job.name]).arrow()
     for letter in letters.to_pylist():
-        # A reason starts with "step NAME" or, for a rejected result, with "table NAME".
         reason = letter["reason"]
-        yield parse_failed_step(reason) or steps[reason.split()[1]], reason, _decode_row(letter["payload"])
+        yield parse_failed_step(reason) or steps[parse_rejecting_table(reason)], reason, _decode_row(letter["payload"])
 
 
 def _decode_row(payload: bytes) -> pa.Table:

@@ -13,7 +13,6 @@ REASON_CHARACTERS_MAX characters, taken from the end of the traceback.
 from __future__ import annotations
 
 import inspect
-import re
 import time
 import traceback
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -28,6 +27,7 @@ import pyarrow as pa
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 from edgewater.protocol import streams
+from edgewater.protocol.fixed_phrases import format_step_prefix, format_traceback_prefix
 from edgewater.protocol.names import check_stream
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.editor_encodings import decode_edited_file
@@ -53,7 +53,6 @@ __all__ = [
     "Step",
     "StepFailure",
     "StepsOutput",
-    "parse_failed_step",
     "run_steps",
 ]
 
@@ -79,7 +78,6 @@ STEPS_MAX = 100
 QUERIES_MAX = 100
 PROCESSES_MAX = 16
 REASON_CHARACTERS_MAX = 4000
-_STEP_FAILURE_PATTERN = re.compile(r"step (\S+)(?:: | raised\n)")
 
 StepFunction = Callable[..., Any]
 F = TypeVar("F", bound=StepFunction)
@@ -542,17 +540,11 @@ def _run_with_bisection(step: Step, batches: _MicroBatch, first: int, after: int
     _run_with_bisection(step, batches, middle, after, output)
 
 
-def parse_failed_step(reason: str) -> str:
-    """Return the name of the step that a failure's `reason` refers to, or "" if it refers to none."""
-    match = _STEP_FAILURE_PATTERN.match(reason)
-    return match[1] if match else ""
-
-
 def _format_failure_reason(step: Step, error: BaseException) -> str:
     trace = format_step_traceback(error)
     if isinstance(error, EdgewaterError):
-        return f"step {step.name}: {error}\n{trace}".rstrip()[:REASON_CHARACTERS_MAX]
-    return f"step {step.name} raised\n{trace}"
+        return f"{format_step_prefix(step.name)}{error}\n{trace}".rstrip()[:REASON_CHARACTERS_MAX]
+    return format_traceback_prefix(step.name) + trace
 
 
 def _format_error_location(step: Step, error: BaseException) -> str:

@@ -15,6 +15,7 @@ from typing import Any
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
+from edgewater.protocol.fixed_phrases import format_step_prefix
 
 from .outages import OutageWait
 from .state_encoding import EXTENDED_PREFIX
@@ -112,9 +113,9 @@ class StatefulStep:
 def _format_step_error(step: StatefulStep, error: BaseException) -> str:
     """Return a message like `step hot: KeyError: 'x' (alarms.py:9)`."""
     if isinstance(error, RejectError):
-        return f"step {step.name}: {error}"
+        return f"{format_step_prefix(step.name)}{error}"
     code = getattr(step.function, "__code__", None)
     file = "" if code is None else code.co_filename
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == file]
     location = f" ({file}:{lines[-1]})" if lines else ""
-    return f"step {step.name}: {type(error).__name__}: {error}{location}"
+    return f"{format_step_prefix(step.name)}{type(error).__name__}: {error}{location}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
+from edgewater.protocol.fixed_phrases import format_stuck_call
 from edgewater.status.agent import FunctionEntry
 from edgewater.status.notices import Notice
 from edgewater.text.units import format_duration
@@ -21,7 +22,7 @@ def describe_stuck_call(function: FunctionProcess) -> str:
     if not function.stuck_s:
         return ""
     place = function.call_place or os.path.basename(function.path)
-    return f"{function.name} has not returned for {format_duration(function.stuck_s)} ({place})"
+    return format_stuck_call(function.name, f"has not returned for {format_duration(function.stuck_s)} ({place})")
 
 
 def list_hints(functions: Sequence[FunctionProcess]) -> list[Notice]:

@@ -45,6 +45,7 @@ from edge_agent.functions.starting.process_start import ProcessFactory, start_pr
 from edge_agent.functions.wsgi.http_ports import HttpPorts, HttpSettings
 from edgewater.errors import DecodeError
 from edgewater.protocol.call_messages import Reply
+from edgewater.protocol.fixed_phrases import format_function_problem
 from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import FunctionEntry
 from edgewater.system.clock import Clock
@@ -483,7 +484,7 @@ class FunctionSupervisor:
     def problem(self) -> str:
         """The problems of all unhealthy functions, or an empty string if all are healthy."""
         errors = ((function.label, self._get_problem(function)) for function in self.functions)
-        return join_problems(f"function {label}: {error}" for label, error in errors if error)
+        return join_problems(format_function_problem(label, error) for label, error in errors if error)
 
     def _get_problem(self, function: FunctionProcess) -> str:
         problem = function.problem or self._reloads.problem(function.source)

@@ -5,20 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from edgewater.file_formats.plan import Plan
+from edgewater.protocol.fixed_phrases import describe_assumed_zone, is_assumed_zone_note
 
-__all__ = ["assume_zone", "describe_assumed_zone", "has_assumed_zone"]
-
-
-def describe_assumed_zone(zone: str) -> str:
-    """Return the end of the note by which a plan says that its zone is assumed.
-
-    These words are part of the stored format: a saved plan has no other record that its zone was assumed.
-    """
-    return f"they are taken as {zone} (--timezone)"
+__all__ = ["assume_zone", "has_assumed_zone"]
 
 
 def has_assumed_zone(plan: Plan) -> bool:
-    return any(note.endswith(describe_assumed_zone(plan.time.zone)) for note in plan.notes)
+    return any(is_assumed_zone_note(note, plan.time.zone) for note in plan.notes)
 
 
 def assume_zone(plan: Plan, zone: str) -> Plan:

@@ -29,6 +29,7 @@ from edgewater.file_formats.reading.day_columns import detect_day_columns
 from edgewater.file_formats.reading.reader import series_keys
 from edgewater.file_formats.reading.row_source import RowSource
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
+from edgewater.protocol.fixed_phrases import format_zone_note
 from edgewater.system.clock import SystemClock
 from edgewater.text.plurals import count_of
 
@@ -93,7 +94,7 @@ def _plan_or_ask(path: Path, options: FileOptions, default_zone: str, *, numbers
     notes: list[str] = []
     if not options.timezone and (zone := read_workbook_zone(path)):
         options = apply_answer(options, "timezone", zone)
-        notes.append(f"the workbook says that its times are in {zone} (--timezone)")
+        notes.append(format_zone_note(f"the workbook says that its times are in {zone}"))
     while True:
         try:
             plan = plan_with(options)

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.plan import TimePlan
-from edgewater.file_formats.planning.assumed_zone import describe_assumed_zone
 from edgewater.file_formats.reading.cell_kinds import is_time_heading, is_time_name
 from edgewater.file_formats.reading.timestamp_parser import LOCAL_UNITS, TimestampParser, parse_timezone
+from edgewater.protocol.fixed_phrases import describe_assumed_zone
 from edgewater.text.date_formats import (
     AMBIGUOUS_ZONES,
     classify_time,

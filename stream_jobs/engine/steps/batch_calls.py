@@ -13,6 +13,7 @@ from itertools import accumulate, chain
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import format_step_prefix
 from stream_jobs.jobs.keyed_state import StatefulStep
 from stream_jobs.jobs.row_dicts import iter_row_dicts
 from stream_jobs.jobs.state_fields import INITIAL_STATE
@@ -98,7 +99,7 @@ class BatchCalls:
         sample = [] if self._good_row is None else [self._good_row]
         sample += [batch.slice(index, 1) for index in indexes]
         if not any(map(self._succeeds, sample)):
-            reason = str(error).removeprefix(f"step {self._step.name}: ")
+            reason = str(error).removeprefix(format_step_prefix(self._step.name))
             raise RejectError(f"step {self._step.name} fails for every row that was tried, so its rows wait: {reason}")
 
     def _succeeds(self, batch: Batch) -> bool:

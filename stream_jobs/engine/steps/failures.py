@@ -10,6 +10,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.errors import RejectError
+from edgewater.protocol.fixed_phrases import format_result_prefix
 from stream_jobs.jobs.keyed_state import Row
 from stream_jobs.jobs.tracebacks import format_step_traceback
 
@@ -34,7 +35,7 @@ def describe_failed_row(row: Row, error: RejectError, key: str, time_us: int) ->
 
 def describe_rejected_result(table: str, result: Row, error: Exception) -> Failure:
     values = {name: value for name, value in result.items() if value is not None}
-    reason = _make_encodable(f"table {table} does not take this result: {error}")
+    reason = _make_encodable(f"{format_result_prefix(table)}does not take this result: {error}")
     return Failure(encode_payload(values), reason, device=find_origin(values).get("device"))
 
 

@@ -14,6 +14,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError, RetryError
+from edgewater.protocol.fixed_phrases import format_step_prefix
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.status.jobs import FailureEntry, StepsEntry
 from edgewater.system.clock import Clock
@@ -279,7 +280,7 @@ class StepEngine:
             # A replayed row that fails again gets no second dead letter.
             dead_letters = sum(report.dead_letters for report in reports)
             self._dead_letters += dead_letters
-            error = failures[-1].reason.removeprefix(f"step {step.name}: ")  # The status names the step itself.
+            error = failures[-1].reason.removeprefix(format_step_prefix(step.name))  # The status names the step itself.
             self._failing.record_failure(step.name, dead_letters, error)
             self._log_error(failures[-1].reason, len(failures))
         elif has_rows:

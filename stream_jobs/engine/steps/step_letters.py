@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.fixed_phrases import RESULT_REASON_PREFIX, format_result_prefix, format_step_prefix
 from edgewater.protocol.streams import DEAD_LETTERS, ROW_KEY_COLUMN
 from lake.dead_letters.search import WITH_IDS_SQL
 from lake.derived.replacement import Replacement
@@ -37,7 +38,7 @@ from .step_input import StepInput, make_relation
 __all__ = ["LetterEdit", "StepLetters", "combine_letter_edits"]
 
 _INPUT_ROWS_SHOWN = 3
-_IS_RESULT_SQL = "starts_with(reason, 'table ')"
+_IS_RESULT_SQL = f"starts_with(reason, {quote_literal(RESULT_REASON_PREFIX)})"
 _IDENTITY_COLUMNS = ("job", ROW_KEY_COLUMN, ROW_TS_COLUMN, "payload", "reason")
 
 
@@ -185,7 +186,7 @@ class StepLetters:
     @property
     def _is_own_sql(self) -> str:
         step = self._source.step
-        prefixes = [f"step {step.name}:", *(f"table {table} " for table in step.tables)]
+        prefixes = [format_step_prefix(step.name), *(format_result_prefix(table) for table in step.tables)]
         names_step = " OR ".join(f"starts_with(reason, {quote_literal(prefix)})" for prefix in prefixes)
         is_old = f'"offset" IS NULL AND job = {quote_literal(self._job)} AND ({names_step})'
         return f"coalesce({self._stored_step} = {quote_literal(step.id)}, {is_old})"

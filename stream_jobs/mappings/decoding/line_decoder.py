@@ -19,16 +19,11 @@ import msgspec
 
 from edgewater.errors import DecodeError, quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.protocol.fixed_phrases import describe_line
 from edgewater.protocol.time_units import guess_time_unit
 from stream_jobs.mappings.definition.rules import ColumnRule, Mapping, MappingRule
 from stream_jobs.mappings.definition.topic_patterns import NameTemplate
-from stream_jobs.mappings.formats.line_protocol import (
-    PRECISIONS_NS,
-    BadLineError,
-    describe_line,
-    parse_point,
-    split_lines,
-)
+from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS, BadLineError, parse_point, split_lines
 from stream_jobs.mappings.vendors.vendor_formats import unpack_telegraf
 
 from .decoded_items import DecodedItem

@@ -15,7 +15,6 @@ that, so no named job may be upgraded later than the default job.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -36,7 +35,6 @@ __all__ = [
     "list_old_positions",
     "list_skipping_jobs",
     "make_letters_for_jobs_ahead",
-    "was_too_new",
 ]
 
 Positions = Mapping[tuple[str, int], Any]
@@ -46,7 +44,6 @@ JobsAhead = Mapping[int, Mapping[str, int]]
 
 _SUFFIX = "/upgrade"
 _NEW_TYPES = frozenset(("bytes", *ARRAY_TYPECODES))
-_TOO_NEW_REASON = re.compile(r"body of version 3; |column .* has type number [678]; ", re.DOTALL)
 _SKIPPED_REASON = "the job skipped this batch before the upgrade, when it could not read children, arrays or bytes"
 
 
@@ -98,11 +95,6 @@ def make_letters_for_jobs_ahead(group: BatchGroup, jobs_ahead: JobsAhead) -> Ite
         for job, offset in jobs_ahead.get(record.partition, {}).items():
             if record.offset < offset and _is_new(batch):
                 yield reject_record(record, _SKIPPED_REASON, batch.header, job)
-
-
-def was_too_new(reason: str) -> bool:
-    """Return True if an old default job gave `reason` for a batch with children, arrays or bytes."""
-    return _TOO_NEW_REASON.match(reason) is not None
 
 
 def list_skipping_jobs(positions: Positions, partition: int, offset: int) -> list[str]:

@@ -7,6 +7,7 @@ import pytest
 
 from edgewater.errors import DecodeError
 from edgewater.protocol import health_reports, topics
+from edgewater.protocol.fixed_phrases import get_failing_function, split_problems
 from edgewater.protocol.streams import DEAD_LETTER_COLUMNS, READINGS_COLUMNS
 
 
@@ -67,7 +68,7 @@ def test_built_in_streams_start_with_ts() -> None:
 def test_joined_problems_are_split_again_with_those_of_the_agent_first() -> None:
     functions = ["function a: OSError: x | y; z", "function b: Timeout"]
     text = health_reports.join_problems([functions[0], "", "no bridge", functions[1], "spool full", functions[0]])
-    assert health_reports.split_problems(text) == ["no bridge; spool full", *functions]
+    assert split_problems(text) == ["no bridge; spool full", *functions]
 
 
 @pytest.mark.parametrize(("count", "named"), [(2, 2), (10, 10), (30, 9), (1000, 9)])
@@ -75,7 +76,7 @@ def test_report_names_or_counts_every_failing_function_within_its_limit(count: i
     text = health_reports.join_problems(f"function f{number:03}: OSError: {'ä' * 400}" for number in range(count))
     sent = health_reports.decode_report(health_reports.encode_report(report(text))).problem
 
-    names = [health_reports.get_failing_function(problem) for problem in health_reports.split_problems(sent)]
+    names = [get_failing_function(problem) for problem in split_problems(sent)]
     assert [*filter(None, names)] == [f"f{number:03}" for number in range(named)]
     assert sent.startswith("function f000: OSError: ää")
     assert sent.endswith("..." if named == count else f"functions that fail too: {count - named} more")
