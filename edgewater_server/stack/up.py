@@ -50,6 +50,7 @@ from lake.stores.paths import TABLES
 from .auto_reload import AutoReloader
 from .configuration import StackConfig
 from .data_folder import get_device_name, ignore_data_in_git, remember_device_name
+from .event_labels import WARNING, get_event_level
 from .last_run import LastRun, list_parts
 from .live_alerts import LiveAlerts
 from .loaded_items import list_loaded_items
@@ -227,7 +228,7 @@ class UpCommand:
         for line in self._settings_warnings:
             self._print(line)
         for line in self._configuration.unused_files(options.directory).values():
-            self._log_event(f"warning: {line}")
+            self._log_event(f"{WARNING} {line}")
         if options.config is not None:
             programs = self._programs if options.follows_project else None
             self._reloader.watch(
@@ -235,7 +236,7 @@ class UpCommand:
             )
         if not is_loopback(self._http_host):
             self._log_event(
-                f"warning: listening on {self._http_host}: HTTP functions have no authentication, so any machine that "
+                f"{WARNING} listening on {self._http_host}: HTTP functions have no authentication, so any machine that "
                 "can reach this one can call them; MQTT requires certificates"
             )
         if not is_loopback(self._host) and not self._mqtt.identity:
@@ -385,7 +386,7 @@ class UpCommand:
         except (EdgewaterError, OSError, sqlite3.Error) as error:
             if self._address_error != str(error):
                 self._address_error = str(error)
-                self._log_event(f"warning: the broker's certificate cannot be updated (will retry): {error}")
+                self._log_event(f"{WARNING} the broker's certificate cannot be updated (will retry): {error}")
 
     def _on_check(self) -> None:
         """Write the status file of `up` and print new alerts, when each is due."""
@@ -458,7 +459,7 @@ class UpCommand:
         if self._log_forwarder is None:
             self._print(f"{time.strftime('%H:%M:%S')}  {text}")
         else:
-            level = logging.WARNING if text.startswith(("warning: ", "ALERT ")) else logging.INFO
+            level = get_event_level(text)
             logging.getLogger("edgewater.up").log(level, "%s", text)
         with contextlib.suppress(OSError), self._stack.supervisor.log_path("up").open("a", encoding="utf-8") as log:
             log.write(format_log_line(text))
