@@ -157,10 +157,15 @@ class SnapshotFiles:
             return add_builtin_columns(self._tables[table].schema, table)
         if table in BUILTIN_TABLES:
             return get_builtin_columns(table)
+
+        # imported late, since most queries succeed
+        from lake.query.errors import UnknownTableError
+
         closest = find_closest_name(table.lower(), self.tables)
         hint = f"did you mean {closest}? " if closest else ""
-        raise RejectError(
-            f"there is no table {quote_value(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}"
+        raise UnknownTableError(
+            f"there is no table {quote_value(table)} in this snapshot; {hint}it has {', '.join(self.tables) or 'none'}",
+            table,
         )
 
     def files(self, table: str) -> list[str]:

@@ -240,7 +240,7 @@ class DeviceSenderPool:
             reason = f"the bridge behind {url} answers, but nothing became durable in the log; check its output"
         elif status.connected_url:
             reason = f"the broker {url} accepts messages, but no bridge answers there; start it: edgewater bridge run"
-        elif "refuses the connection" in status.last_error:
+        elif status.connection_refused:
             reason = status.last_error
         else:
             cause = status.last_error or f"{url}: no answer"

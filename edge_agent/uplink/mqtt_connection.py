@@ -38,7 +38,7 @@ from edgewater.protocol.mqtt_reason_codes import advice_for_reason_code, advice_
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.network.paho_adapter import TruncatingPahoClient
 from edgewater.tls.certificate_names import MQTT_SERVICE
-from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca
+from edgewater.tls.handshake_errors import explain_tls_error, is_unexplained_refusal, is_unknown_ca
 from edgewater.tls.http_proxy import HttpProxy, ProxyError
 from edgewater.tls.server_check import create_anonymous_context
 
@@ -94,6 +94,8 @@ class Disconnected:
 
     connection: UplinkConnection
     reason: str
+    is_refusal: bool = False
+    """The broker was reached, and has refused the connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,14 +328,17 @@ class UplinkConnection:
     # -- in the network thread ---------------------------------------------------------------------------------
 
     def _run(self) -> None:
+        is_refusal = False
         try:
             self._client.connect(
                 self._address.host, self._address.port, keepalive=self.keepalive_s, **self._get_connect_options()
             )
             self._loop_until_closed()
             self.was_rejected = not self._accepted
+            is_refusal = self.was_rejected and (self.connect_refused or self._client.tls_refused)
         except ssl.SSLError as error:
             self.was_rejected = True
+            is_refusal = is_unexplained_refusal(error)
             self._disconnect_reason = explain_handshake_failure(error, self._address.host, self._client.proxy)
         except ProxyError as error:
             self._disconnect_reason = str(error)
@@ -343,7 +348,7 @@ class UplinkConnection:
 
         with contextlib.suppress(OSError):
             self._client.disconnect()
-        self._deliver(Disconnected(self, self._disconnect_reason or "connection lost"))
+        self._deliver(Disconnected(self, self._disconnect_reason or "connection lost", is_refusal))
 
     def _loop_until_closed(self) -> None:
         started_at_s = checked_at_s = time.monotonic()

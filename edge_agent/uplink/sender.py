@@ -91,6 +91,7 @@ class SenderStatus:
     messages_resent: int = 0
     hellos: int = 0
     connections: int = 0
+    connection_refused: bool = False
     problems: ProblemTracker = field(default_factory=ProblemTracker)
 
     @property
@@ -369,6 +370,7 @@ class Sender:
             self.failover.on_connected(now_s)
             self._message_size.on_connected(event.connection)
             self.status.connections += 1
+            self.status.connection_refused = False
             self.status.connected_url = event.connection.name
             self.status.session_answered = False
             self._send_hello(self.send_window.on_connected(now_s))
@@ -377,6 +379,7 @@ class Sender:
             for topic_filter in event.connection.settled(event):
                 self._subscribed(topic_filter, event.refused)
         elif isinstance(event, Disconnected):
+            self.status.connection_refused = event.is_refusal
             self.failover.on_disconnected(event.connection, event.reason, now_s)
             self._on_disconnected()
 

@@ -35,7 +35,7 @@ from typing import Any, TypeVar
 from edgewater.errors import SettingsError, quote_value
 
 from .error_collection import skip_on_error
-from .sections import hint_for_unknown_section, suggest_name
+from .sections import format_variable_location, hint_for_unknown_section, suggest_name
 from .toml_file import TomlFile
 from .toml_table import TomlTable
 from .values import check_value, convert_setting, format_with_unit
@@ -157,7 +157,7 @@ def load_settings(
     for variable, raw_text in (os.environ if environment is None else environment).items():
         setting_name = _setting_for_variable(variable, raw_text, section, names)
         if setting_name is not None:
-            set_value(setting_name, raw_text, f"environment variable {variable}", source_locations)
+            set_value(setting_name, raw_text, format_variable_location(variable), source_locations)
 
     source_locations = {}
     for name, raw in (flags or {}).items():
@@ -198,7 +198,7 @@ def _read_section(document: TomlFile, section: str, names: Mapping[str, str]) ->
 
 def _setting_for_variable(variable: str, value: str, section: str, names: Mapping[str, str]) -> str | None:
     """Return the name of the setting that an environment variable sets, or None if it is not for this section."""
-    where = f"environment variable {variable}"
+    where = format_variable_location(variable)
     match = _VARIABLE.fullmatch(variable)
     if match is None:
         # Catch the common mistake of one underscore instead of two.

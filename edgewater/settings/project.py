@@ -23,6 +23,7 @@ from edgewater.errors import RejectError, SettingsError
 from edgewater.system.files.file_writers import describe_other_writers
 from edgewater.system.time_zones import check_timezone
 
+from .sections import format_variable_location
 from .toml_file import FILE_BYTES_MAX, TomlFile
 from .toml_table import TomlTable
 
@@ -133,7 +134,7 @@ def read_project_files(file: Path | None) -> list[ProjectFile]:
 def read_project_timezone(file: Path | None) -> str | None:
     """Return the zone that `[project] timezone` names, if any. Raise SettingsError if it is unknown."""
     name = os.environ.get(ZONE_VARIABLE)
-    where = f"environment variable {ZONE_VARIABLE}"
+    where = format_variable_location(ZONE_VARIABLE)
     if name is None and file is not None:
         document = TomlFile.read(file)
         table = TomlTable(document, document.tables.get("project", {}), None, "project")

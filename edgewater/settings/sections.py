@@ -12,7 +12,14 @@ from typing import Any
 from edgewater.server_packages import require_package
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["SECTIONS", "hint_for_unknown_section", "import_settings_class", "suggest_name"]
+__all__ = [
+    "SECTIONS",
+    "format_variable_location",
+    "has_variable_location",
+    "hint_for_unknown_section",
+    "import_settings_class",
+    "suggest_name",
+]
 
 SECTIONS = {
     "agent": "edge_agent.settings:AgentSettings",
@@ -57,3 +64,12 @@ def hint_for_unknown_section(name: str, loaded: str) -> str | None:
     if name in SECTIONS or name in TABLES or name == loaded:
         return None
     return suggest_name(name, sorted({*SECTIONS, *TABLES, loaded}), "sections are")
+
+
+def format_variable_location(variable: str) -> str:
+    """Return what starts an error about an environment variable, in the place of a file and a line."""
+    return f"environment variable {variable}"
+
+
+def has_variable_location(message: str) -> bool:
+    return message.startswith(format_variable_location(""))

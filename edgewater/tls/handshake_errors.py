@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["ServerRefusedError", "explain_tls_error", "is_unknown_ca", "is_without_tls"]
+__all__ = ["ServerRefusedError", "explain_tls_error", "is_unexplained_refusal", "is_unknown_ca", "is_without_tls"]
 
 _UNKNOWN_CA = (
     "was issued by an unknown CA; add that CA to authorities.pem in the identity folder, or join with the line that "
@@ -76,12 +76,18 @@ def explain_tls_error(error: Exception) -> str:
     reason = getattr(error, "reason", None) or ""
     if reason in _MESSAGE_BY_REASON:
         return _MESSAGE_BY_REASON[reason]
-    if "ALERT" in reason:
+    if is_unexplained_refusal(error):
         return f"it refuses the connection ({reason.lower().replace('_', ' ')}); see its own log for the reason"
     if isinstance(error, (ssl.SSLError, ConnectionError)):
         # The peer sent non-TLS bytes or just disconnected, as servers without TLS do when they receive a handshake.
         return _NO_TLS
     return f"{getattr(error, 'strerror', None) or error}; check the address, and that it runs"
+
+
+def is_unexplained_refusal(error: Exception) -> bool:
+    """Return True if the peer has ended the handshake with an alert whose cause only its own log has."""
+    reason = getattr(error, "reason", None) or ""
+    return "ALERT" in reason and reason not in _MESSAGE_BY_REASON
 
 
 def is_unknown_ca(error: Exception) -> bool:

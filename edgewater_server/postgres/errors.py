@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
-from lake.query.errors import QueryTimeoutError, QueryTooLargeError, UnknownColumnError
+from lake.query.errors import (
+    NotOneSelectError,
+    QueryTimeoutError,
+    QueryTooLargeError,
+    UnknownColumnError,
+    UnknownFunctionError,
+    UnknownTableError,
+)
 
 __all__ = ["PostgresError", "add_sqlstate"]
 
-_CODES_BY_TEXT = {
-    "there is no table": "42P01",
-    "there is no function": "42883",
-    "a query is one SELECT": "0A000",
+_CODES_BY_EXACT_CLASS: dict[type[EdgewaterError], str] = {
+    UnknownTableError: "42P01",
+    UnknownColumnError: "42703",
+    UnknownFunctionError: "42883",
+    NotOneSelectError: "0A000",
+    QueryTimeoutError: "57014",
+}
+_CODES_BY_DUCKDB_TEXT = {
     "Parser Error": "42601",
     "Permission Error": "42501",
     "Out of Memory Error": "53200",
@@ -45,12 +56,11 @@ def add_sqlstate(error: EdgewaterError) -> PostgresError:
     """Return `error` with the code that PostgreSQL gives to the most similar error."""
     if isinstance(error, PostgresError):
         return error
-    if isinstance(error, UnknownColumnError):
-        return PostgresError("42703", str(error))
-    if isinstance(error, QueryTimeoutError):
-        return PostgresError("57014", str(error))
+    if exact_code := _CODES_BY_EXACT_CLASS.get(type(error)):
+        return PostgresError(exact_code, str(error))
+
     # The cause is DuckDB's error, which starts with its kind.
-    texts = (str(error).removeprefix("the query failed: "), str(error.__cause__ or ""))
-    by_text = (code for start, code in _CODES_BY_TEXT.items() if any(text.startswith(start) for text in texts))
+    cause = str(error.__cause__ or "")
+    by_text = (code for start, code in _CODES_BY_DUCKDB_TEXT.items() if cause.startswith(start))
     by_class = (code for kind, code in _CODES_BY_CLASS.items() if isinstance(error, kind))
     return PostgresError(next(by_text, None) or next(by_class), str(error))

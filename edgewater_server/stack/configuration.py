@@ -17,7 +17,7 @@ from edgewater.errors import SettingsError
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import get_accepted_names, load_settings
 from edgewater.settings.project import SETTINGS_FILE, explain_unused, get_project_file, read_project_files
-from edgewater.settings.sections import SECTIONS, import_settings_class
+from edgewater.settings.sections import SECTIONS, format_variable_location, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from stream_jobs.kafka_connection import load_log_connection
@@ -177,7 +177,7 @@ class StackConfig:
         """Return the location of a setting for a message, such as `edgewater.toml:7 [bridge] name`."""
         key = self._find_key(section, name) if name else ""
         if key.startswith("EDGEWATER_"):
-            return f"environment variable {key}"
+            return format_variable_location(key)
         assert self._document is not None, "it is in the file"
         location = self._document.location(section, key) if name else self._document.location(section)
         return f"{location} [{section}]" + (f" {key}" if name else "")

@@ -19,7 +19,7 @@ from edgewater.settings.display import load_timezone
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
-from edgewater.settings.sections import import_settings_class
+from edgewater.settings.sections import has_variable_location, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.access.proxy import parse_proxy_config
 from lake.maintenance.retention_policy import parse_retention
@@ -41,7 +41,7 @@ def errors_in_section(file: Path | None, section: str) -> Iterator[None]:
 
 def add_location(message: str, file: Path | None, section: str) -> str:
     """Return a message about `section` with its file and line, unless it has them or is about the environment."""
-    if file is None or str(file) in message or message.startswith("environment variable"):
+    if file is None or str(file) in message or has_variable_location(message):
         return message
     document = TomlFile.read(file)
     words = re.findall(r"\w+", message)

@@ -45,14 +45,19 @@ def _find_reported_problems(observation: StackObservation, document: StatusRepor
 def _drop_repetitions(problems: list[Condition], document: StatusReport) -> list[Condition]:
     """List a failure once, although every engine describes a table, and the job's worker reports it too."""
     tables = {table["table"]: table for table in document["tables"]}
-    table_texts = {f"fails: table {name}: {table['problem']}" for name, table in tables.items()}
     step_errors = {failure["last_error"] for worker in document["workers"] for failure in worker["failing"]}
 
     def is_repetition(problem: Condition) -> bool:
         if problem.kind == "table":
             table = tables[problem.name]
             return table["part"] != problem.part or table["problem"] in step_errors
-        return problem.kind == "step" and problem.text in table_texts
+        if problem.kind != "step" or problem.name not in tables:
+            return False
+
+        # A worker reports a SQL table's problem as that of a step with the table's name.
+        table_problem = tables[problem.name]["problem"]
+        is_table_listed = bool(table_problem) and table_problem not in step_errors
+        return is_table_listed and problem.text.endswith(table_problem)
 
     return [problem for problem in problems if not is_repetition(problem)]
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.errors import UnknownColumnError
+from lake.query.errors import UnknownColumnError, UnknownTableError
 from lake.query.macros.definitions import WINDOW_MACROS
 from lake.query.syntax.syntax_tree import find_macro_argument, walk_syntax_tree
 from lake.query.views.all_readings_view import READINGS_ALL
@@ -109,10 +109,10 @@ def is_missing_name_error(snapshot: InternalSnapshot, sql: str, error: Exception
     except RejectError:
         return False  # The query has another fault, which the caller reports.
     tables = list_queryable_tables(snapshot)
-    message = str(error).lower()
+    unknown_table = error.table.lower() if isinstance(error, UnknownTableError) else None
     unknown_column = error.column.lower() if isinstance(error, UnknownColumnError) else None
     return any(
-        (kind is Kind.TABLE and name not in tables and name in message)
+        (kind is Kind.TABLE and name not in tables and name == unknown_table)
         or (kind is Kind.WIDE_COLUMN and name.lower() == unknown_column)
         for _, kind, name, _ in references
     )

@@ -19,13 +19,17 @@ from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [
     "NAMES_MAX",
+    "NotOneSelectError",
     "QueryCancelledError",
     "QueryTimeoutError",
     "QueryTooLargeError",
     "UnknownColumnError",
+    "UnknownFunctionError",
+    "UnknownTableError",
+    "build_query_error",
     "build_timeout_error",
     "explain_query_error",
-    "find_unknown_column",
+    "find_unknown_table",
     "is_out_of_memory",
 ]
 
@@ -71,6 +75,35 @@ class UnknownColumnError(RejectError):
         self.column = column
 
 
+class UnknownTableError(RejectError):
+    """A query or a view that it reads names a `table` that does not exist, or does not exist yet."""
+
+    def __init__(self, message: str, table: str = "") -> None:
+        super().__init__(message)
+        self.table = table
+
+
+class UnknownFunctionError(RejectError):
+    """A query calls a function that does not exist."""
+
+
+class NotOneSelectError(RejectError):
+    """The SQL has no statement, several statements, or one that is not a SELECT."""
+
+
+def build_query_error(reason: str, message: str) -> RejectError:
+    """Return an error with `message`, of the type that fits DuckDB's `reason`."""
+    if is_out_of_memory(reason):
+        return QueryTooLargeError(message)
+    if column := _find_unknown_column(reason):
+        return UnknownColumnError(message, column)
+    if table := find_unknown_table(reason):
+        return UnknownTableError(message, table)
+    if _UNKNOWN_FUNCTION.search(reason):
+        return UnknownFunctionError(message)
+    return RejectError(message)
+
+
 def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
     # Most limits are fixed, as those of the console's pages are, so no option is named by default.
     remedy = f", aggregate, or allow more ({limits.timeout_option})" if limits.timeout_option else ""
@@ -82,7 +115,13 @@ def is_out_of_memory(reason: str) -> bool:
     return reason.lstrip().startswith(("Out of Memory Error", "std::bad_alloc"))
 
 
-def find_unknown_column(reason: str) -> str:
+def find_unknown_table(reason: str) -> str:
+    """Return the table that does not exist according to DuckDB's `reason`, or "" for any other failure."""
+    match = _UNKNOWN_TABLE.search(reason)
+    return match[1] if match else ""
+
+
+def _find_unknown_column(reason: str) -> str:
     """Return the column that does not exist according to DuckDB's `reason`, or "" for any other failure."""
     if match := _UNKNOWN_QUALIFIED_COLUMN.search(reason):
         return match[2]
@@ -135,10 +174,10 @@ def _explain_failure(
 
     if hint := _explain_dotted_column(reason, sql, relations):
         return hint + position
-    if match := _UNKNOWN_TABLE.search(reason):
-        hint = _suggest_name(match[1], relations)
-        return f"there is no table {match[1]}{hint}{position}\ntables: {_format_names(sorted(relations))}"
-    if column := find_unknown_column(reason):
+    if table := find_unknown_table(reason):
+        hint = _suggest_name(table, relations)
+        return f"there is no table {table}{hint}{position}\ntables: {_format_names(sorted(relations))}"
+    if column := _find_unknown_column(reason):
         return _explain_unknown_column(column, _find_relevant_columns(sql, relations), position, names)
 
     if match := _UNSIGNED_OVERFLOW.search(reason):

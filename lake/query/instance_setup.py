@@ -236,7 +236,13 @@ def _create_saved_views(connection: duckdb.DuckDBPyConnection, relations: Sequen
         except (duckdb.InterruptException, duckdb.OutOfMemoryException):
             raise  # These are the limits of the query.
         except duckdb.Error as error:
-            raise RejectError(f"table {relation.name} of job {relation.job} cannot be read: {error}") from None
+            # imported late, since most queries succeed
+            from lake.query.errors import UnknownTableError, find_unknown_table
+
+            message = f"table {relation.name} of job {relation.job} cannot be read: {error}"
+            if table := find_unknown_table(str(error)):
+                raise UnknownTableError(message, table) from None
+            raise RejectError(message) from None
 
 
 def _create_saved_view(connection: duckdb.DuckDBPyConnection, relation: Relation, kind: str) -> None:

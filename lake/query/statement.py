@@ -70,9 +70,14 @@ class Statement:
     def _start_once(self, batch_rows: int, *, schema_only: bool) -> pa.RecordBatchReader:
         statements = self._connection.extract_statements(self._sql)
         if len(statements) != 1 or statements[0].type != duckdb.StatementType.SELECT:
+            # imported late, since most queries succeed
+            from lake.query.errors import NotOneSelectError
+
             kind = describe_statements(statements)
             advice = _CHANGE_ADVICE if any(statement.type.name in _CHANGES for statement in statements) else ""
-            raise RejectError(f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}")
+            raise NotOneSelectError(
+                f"a query is one SELECT statement, this is {kind}: {quote_value(self._sql)}{advice}"
+            )
         self._reject_writes()
 
         # `limit()` and `project()` make the statement a subquery, which cannot have a semicolon.
@@ -139,15 +144,7 @@ class Statement:
 
     def _build_error(self, reason: str) -> EdgewaterError:
         # imported late, since most queries succeed
-        from lake.query.errors import (
-            QueryCancelledError,
-            QueryTooLargeError,
-            UnknownColumnError,
-            build_timeout_error,
-            explain_query_error,
-            find_unknown_column,
-            is_out_of_memory,
-        )
+        from lake.query.errors import QueryCancelledError, build_query_error, build_timeout_error, explain_query_error
 
         if self.deadline.is_cancelled:
             return QueryCancelledError("the query was cancelled")
@@ -162,12 +159,7 @@ class Statement:
                 columns[view] = [column.name for column in relation.columns]
         list_readings = next((relation.names for relation in self._relations if relation.names is not None), tuple)
         message = explain_query_error(reason, self._sql, columns, list_readings, self._limits.memory_option)
-
-        if is_out_of_memory(reason):
-            return QueryTooLargeError(message)
-        if unknown_column := find_unknown_column(reason):
-            return UnknownColumnError(message, unknown_column)
-        return RejectError(message)
+        return build_query_error(reason, message)
 
 
 class FileStatement(Statement):

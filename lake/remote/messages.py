@@ -16,7 +16,15 @@ import msgspec
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError, UnknownColumnError
+from lake.query.errors import (
+    NotOneSelectError,
+    QueryCancelledError,
+    QueryTimeoutError,
+    QueryTooLargeError,
+    UnknownColumnError,
+    UnknownFunctionError,
+    UnknownTableError,
+)
 from lake.timestamps import MissingZoneError
 
 from .parameters import Parameter
@@ -48,7 +56,7 @@ NOTE_KEY = b"edgewater.note"
 SNAPSHOT_KEPT_S = 3600.0
 """The longest time for which the console keeps a snapshot. The lake keeps its files for as long."""
 
-_COLUMN_CHARACTERS_MAX = 1000
+_NAME_CHARACTERS_MAX = 1000
 _ERROR_CLASSES: dict[str, type[EdgewaterError]] = {
     kind.__name__: kind
     for kind in (QueryCancelledError, QueryTimeoutError, QueryTooLargeError, RejectError, RetryError, StopError)
@@ -126,6 +134,9 @@ class _Error(msgspec.Struct, omit_defaults=True):
     limit: tuple[str, int | float, int | float] | None = None
     # These refine a RejectError. They are not values of `kind`, which older clients would take for a StopError.
     unknown_column: str = ""
+    unknown_table: str | None = None
+    is_function_unknown: bool = False
+    is_not_one_select: bool = False
     is_zone_missing: bool = False
 
 
@@ -164,8 +175,17 @@ def encode_error(error: EdgewaterError) -> bytes:
     """Return `error` as JSON, with its message and class."""
     kind = next((name for name, kind in _ERROR_CLASSES.items() if isinstance(error, kind)), "StopError")
     limit = (error.name, error.value, error.limit) if isinstance(error, LimitError) else None
-    unknown_column = error.column[:_COLUMN_CHARACTERS_MAX] if isinstance(error, UnknownColumnError) else ""
-    return msgspec.json.encode(_Error(str(error), kind, limit, unknown_column, isinstance(error, MissingZoneError)))
+    sent = _Error(
+        str(error),
+        kind,
+        limit,
+        unknown_column=error.column[:_NAME_CHARACTERS_MAX] if isinstance(error, UnknownColumnError) else "",
+        unknown_table=error.table[:_NAME_CHARACTERS_MAX] if isinstance(error, UnknownTableError) else None,
+        is_function_unknown=isinstance(error, UnknownFunctionError),
+        is_not_one_select=isinstance(error, NotOneSelectError),
+        is_zone_missing=isinstance(error, MissingZoneError),
+    )
+    return msgspec.json.encode(sent)
 
 
 def decode_error(data: bytes) -> EdgewaterError | None:
@@ -177,6 +197,12 @@ def decode_error(data: bytes) -> EdgewaterError | None:
 
     if sent.unknown_column:
         return UnknownColumnError(sent.error, sent.unknown_column)
+    if sent.unknown_table is not None:
+        return UnknownTableError(sent.error, sent.unknown_table)
+    if sent.is_function_unknown:
+        return UnknownFunctionError(sent.error)
+    if sent.is_not_one_select:
+        return NotOneSelectError(sent.error)
     if sent.is_zone_missing:
         return MissingZoneError(sent.error)
 

@@ -37,6 +37,10 @@ _OTHERWISE = "leave it out, use stored=True, or let a second query read this one
 _NEVER_ENDS = "with final= each group has to end; select time_bucket(INTERVAL '1 hour', ts) AS start and group by it"
 
 
+class _EndlessGroupError(RejectError):
+    """A query does not group by the time of a stream. Any other refusal tells the user more."""
+
+
 @dataclass(frozen=True, slots=True)
 class Window:
     """A function of the driving stream's `ts` that never decreases. Without a bucket, each time is its own window."""
@@ -158,7 +162,7 @@ def _build_plan(
     if candidates:
         return max(candidates, key=lambda candidate: candidate[0])[1]
     if refusals:
-        raise max(refusals, key=lambda error: str(error) != _NEVER_ENDS)
+        raise max(refusals, key=lambda error: not isinstance(error, _EndlessGroupError))
 
     problem = "final= is for a query over a stream"
     if names := " or ".join(by_name):
@@ -239,7 +243,7 @@ def _follow_query(node: Node, scan: Node, *, is_outermost: bool = False) -> _Flo
     column = _make_column(flow.window_column)
     if _is_grouped(node):
         if not times or len(node["group_sets"]) > 1:
-            raise RejectError(_NEVER_ENDS)
+            raise _EndlessGroupError(_NEVER_ENDS)
         window, column = next(iter(buckets or times.values()))
     elif is_outermost and buckets and not flow.window.shifts:
         window, column = buckets[0]

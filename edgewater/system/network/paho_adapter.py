@@ -19,7 +19,7 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.limits import KIB
 from edgewater.system.operating_system import set_keepalive_idle
-from edgewater.tls.handshake_errors import explain_tls_error
+from edgewater.tls.handshake_errors import explain_tls_error, is_unexplained_refusal
 from edgewater.tls.http_proxy import HttpProxy, open_connection
 from edgewater.tls.sockets import start_tls
 
@@ -71,6 +71,7 @@ class BasePahoClient(paho.Client):
         self.proxy: HttpProxy | None = None
         """Set this before connecting."""
         self.tls_error = ""
+        self.tls_refused = False
         """The last TLS error while reading. With TLS 1.3, a rejected certificate is reported after the handshake."""
 
     def limit_in_flight(self, messages_max: int) -> None:
@@ -93,6 +94,7 @@ class BasePahoClient(paho.Client):
             return super()._sock_recv(bufsize)
         except ssl.SSLError as error:
             self.tls_error = explain_tls_error(error)
+            self.tls_refused = is_unexplained_refusal(error)
             raise
 
     def ping(self) -> None:

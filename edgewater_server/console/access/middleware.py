@@ -17,7 +17,7 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 from edgewater_server.console.busy_error import BusyError
 from edgewater_server.console.json_response import send_json
-from lake.query.errors import UnknownColumnError
+from lake.query.errors import NotOneSelectError, UnknownColumnError, UnknownFunctionError, UnknownTableError
 from lake.timestamps import MissingZoneError
 
 from .visible_devices import VisibleDevices
@@ -87,7 +87,16 @@ class LimitedViewerMiddleware:
 
 def may_reveal(error: Exception) -> bool:
     """Return True if the error is about the request. Other subclasses, as for damaged files, are about the lake."""
-    return type(error) in (RejectError, LimitError, BusyError, MissingZoneError, UnknownColumnError)
+    return type(error) in (
+        RejectError,
+        LimitError,
+        BusyError,
+        MissingZoneError,
+        NotOneSelectError,
+        UnknownColumnError,
+        UnknownFunctionError,
+        UnknownTableError,
+    )
 
 
 def conceal_error(error: Exception) -> str:

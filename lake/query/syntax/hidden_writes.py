@@ -51,9 +51,12 @@ def _check_table_function(name: str) -> None:
     if name in REFUSED_TABLE_FUNCTIONS:
         raise RejectError(f"{_READS_ONLY}: the table function {name}() is not allowed, because it can do more")
 
+    # imported late, since most queries succeed
+    from lake.query.errors import UnknownFunctionError
+
     closest = find_closest_name(name, sorted(ALLOWED_TABLE_FUNCTIONS))
     hint = f"; did you mean {closest}?" if closest else ""
-    raise RejectError(f"the query failed: there is no function {escape_text(name)} that FROM may call{hint}")
+    raise UnknownFunctionError(f"the query failed: there is no function {escape_text(name)} that FROM may call{hint}")
 
 
 def _get_sql_argument(call: Node) -> str:

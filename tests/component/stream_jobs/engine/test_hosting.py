@@ -147,6 +147,22 @@ def report_tables(watch: TableWatch, directory: Path) -> tuple[list[str], list[s
     return report["problems"], [warning["text"] for warning in report["warnings"]]
 
 
+@pytest.mark.parametrize(("error", "count"), [("any words: it broke", 1), ("it broke", 1), ("another error", 2)])
+def test_failure_that_the_worker_repeats_in_any_wording_is_listed_once(
+    lake: Commits, tmp_path: Path, error: str, count: int
+) -> None:
+    register_sums(lake)
+    watch = TableWatch(lake, ManualClock(), None)
+    watch.check()
+    tables = [table | {"problem": "it broke"} for table in watch.tables if table["table"] == "sums"]
+    failing = [failure | {"last_error": error} for failure in list_table_failures(tables, "house")]
+
+    StatusFile(tmp_path / "run", "engine").write(EngineStatus(tables=tables))
+    StatusFile(tmp_path / "run", "worker-house").write(WorkerStatus(job="house", rows_landed=0, failing=failing))
+
+    assert len(build_status_report(observe_stack(tmp_path), None)["problems"]) == count
+
+
 def test_status_warns_of_a_table_that_is_far_behind_until_it_is_refreshed(lake: Commits, tmp_path: Path) -> None:
     register_sums(lake)
     watch = TableWatch(lake, clock := ManualClock(), None)

@@ -269,6 +269,28 @@ def test_withheld_puback_leads_to_a_new_connection(tmp_path: Path, monkeypatch: 
         second.close()
 
 
+@pytest.mark.parametrize(("response", "is_refusal"), [(b"\x20\x02\x00\x05", True), (b"", False)])
+def test_import_tells_a_refusal_in_any_wording_from_a_lost_connection(
+    tmp_path: Path, response: bytes, is_refusal: bool
+) -> None:
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        server.settimeout(DEADLINE_S)
+        settings = AgentSettings(mqtt=f"mqtt://127.0.0.1:{server.getsockname()[1]}")
+        pool = DeviceSenderPool(tmp_path, settings, DEADLINE_S, SystemClock())
+        stack.callback(pool.close_all)
+        device = pool.open("d")
+        device.submit([batch()], {})
+
+        with server.accept()[0] as client:
+            client.recv(1000)
+            client.sendall(response)
+        until(lambda: device.sender.status.last_error, what="the end of the connection")
+        device.sender.status.problems.record("connect", "any text")
+
+        assert ("cannot be reached" in pool._format_timeout_error(device)) != is_refusal
+
+
 def test_long_keepalive_does_not_extend_the_wait_for_connack(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mqtt_connection, "_LOOP_S", 0.01)
     monkeypatch.setattr(mqtt_connection, "_ACCEPT_TIMEOUT_S", 0.05)

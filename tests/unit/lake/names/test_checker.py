@@ -10,11 +10,12 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
+from edgewater.errors import RejectError
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from lake.commits import Commits, open_commits
 from lake.names import readings as reading_names
 from lake.names.checker import NameChecker, check_names
-from lake.names.references import Kind, Reference, list_query_references
+from lake.names.references import Kind, Reference, is_missing_name_error, list_query_references
 from lake.names.watch import NameWatch
 from lake.query.caches import distinct_values
 from lake.tables.staging import PositionUpdate
@@ -192,3 +193,25 @@ def test_watch_logs_a_warning_once_while_rows_arrive(lake: Commits, caplog: pyte
 def test_lake_maintain_warns_about_retention_and_exits_0(lake: Commits, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["lake", "maintain", "--once", "--retention", "reading=30d", "--dir", lake.location]) == 0
     assert "warning: --retention names the table 'reading'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "FROM pumps",
+        'FROM "Old Pumps"',
+        "FROM main.Pumps",
+        "FROM doors, pumps",
+        'FROM "a.b"',
+        "FROM hop(pumps, length := INTERVAL '2 s', every := INTERVAL '1 s')",
+    ],
+)
+def test_missing_table_is_recognized_in_any_wording(filled_lake: Commits, sql: str) -> None:
+    snapshot = filled_lake.snapshot()
+    with pytest.raises(RejectError) as raised:
+        snapshot.query(sql).arrow()
+    mention = RejectError(str(raised.value))
+    raised.value.args = ("any text",)
+
+    assert is_missing_name_error(snapshot, sql, raised.value), mention
+    assert not is_missing_name_error(snapshot, sql, mention)

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from edgewater.errors import RejectError, StopError
-from lake.query.errors import UnknownColumnError
+from lake.query.errors import NotOneSelectError, UnknownColumnError, UnknownFunctionError, UnknownTableError
 from lake.remote.messages import Query, decode_error, decode_request, encode_error, encode_request
 from lake.remote.parameters import Parameter, decode_parameters
 from lake.timestamps import MissingZoneError
@@ -59,7 +59,16 @@ def test_argument_that_json_cannot_hold_is_rejected() -> None:
         encode_request(Query("SELECT '\ud800'"))
 
 
-@pytest.mark.parametrize("error", [UnknownColumnError("any text", "level"), MissingZoneError("any text")])
+@pytest.mark.parametrize(
+    "error",
+    [
+        UnknownColumnError("any text", "level"),
+        MissingZoneError("any text"),
+        UnknownTableError("any text", "pumps"),
+        UnknownFunctionError("any text"),
+        NotOneSelectError("any text"),
+    ],
+)
 def test_refined_rejection_keeps_its_type_and_is_a_reject_error_for_older_clients(error):
     encoded = encode_error(error)
     decoded = decode_error(encoded)

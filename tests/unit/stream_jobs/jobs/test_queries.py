@@ -12,6 +12,7 @@ from edgewater.errors import RejectError, StopError
 from edgewater.testing import JobKit
 from lake.commits import open_commits
 from lake.derived.determinism import VOLATILE_FUNCTIONS
+from lake.query.errors import UnknownTableError
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
@@ -85,8 +86,10 @@ class TestReaders:
         keep(place, job(located="SELECT * FROM readings JOIN machines USING (device)", all_="SELECT 1 AS n"))
         with lake.open(place) as here:
             assert here.query("FROM all_").dicts() == [{"n": 1}]
-            with pytest.raises(RejectError, match=r"located of job machines cannot be read: .*machines does not exist"):
+            message = r"located of job machines cannot be read: .*machines does not exist"
+            with pytest.raises(UnknownTableError, match=message) as raised:
                 here.query("FROM located")
+            assert raised.value.table == "machines"
 
     def test_stored_view_has_no_more_privileges_than_a_query(self, place: Path) -> None:
         """Anyone who can write to the lake can store a view."""

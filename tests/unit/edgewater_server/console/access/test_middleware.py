@@ -6,7 +6,13 @@ from types import SimpleNamespace
 
 from edgewater_server.console.access.middleware import PENDING_MAX, RUNNING_MAX, LimitedViewerMiddleware, may_reveal
 from lake.devices.selector import parse_selector
-from lake.query.errors import QueryTooLargeError, UnknownColumnError
+from lake.query.errors import (
+    NotOneSelectError,
+    QueryTooLargeError,
+    UnknownColumnError,
+    UnknownFunctionError,
+    UnknownTableError,
+)
 from lake.timestamps import MissingZoneError
 from tests.support.wait import DEADLINE_S
 
@@ -48,7 +54,10 @@ def test_viewer_with_too_many_requests_is_refused_and_delays_nobody_else() -> No
     assert (started["oak"], statuses) == (PENDING_MAX + 1, [429])
 
 
-def test_limited_viewer_is_told_of_an_unknown_column_or_a_missing_zone():
+def test_limited_viewer_is_told_of_mistakes_in_the_request():
     assert may_reveal(UnknownColumnError("any text", "level"))
+    assert may_reveal(UnknownTableError("any text", "pumps"))
+    assert may_reveal(UnknownFunctionError("any text"))
+    assert may_reveal(NotOneSelectError("any text"))
     assert may_reveal(MissingZoneError("any text"))
     assert not may_reveal(QueryTooLargeError("any text"))
