@@ -71,7 +71,8 @@ def run_plant(folder: Path) -> int:
         options = apply_project(UpOptions(config=SETTINGS_FILE, agents=agents))
         if not (options.files or options.functions or options.jobs):  # Earlier releases wrote no [project] table.
             options = replace(options, files=(Path("oven.py"), Path("bakery.py")), follows_project=False)
-        return UpCommand(options).run(lambda stack, console_url: _set_up(folder, stack, console_url), _import_devices)
+        up = UpCommand(options, before_functions=_import_devices)
+        return up.run(lambda stack, console_url: _set_up(folder, stack, console_url))
 
 
 def _import_devices(stack: Stack) -> None:

@@ -86,8 +86,13 @@ _INGESTION = ("mqtt", "log", "bridge", "worker")
 class UpCommand:
     """One run of `edgewater up`."""
 
-    def __init__(self, options: UpOptions, out: TextIO | None = None) -> None:
-        """Validate the options and settings before anything starts. Raise StopError if they are unusable."""
+    def __init__(
+        self, options: UpOptions, out: TextIO | None = None, *, before_functions: Callable[[Stack], None] | None = None
+    ) -> None:
+        """Validate the options and settings before anything starts. Raise StopError if they are unusable.
+
+        `before_functions` is called once the lake exists, and before any function sends a reading.
+        """
         # `find_spec` fails for Faust once it is imported, because its module has no spec.
         missing = [
             name for name in _REQUIRED_PACKAGES if not sys.modules.get(name) and importlib.util.find_spec(name) is None
@@ -96,6 +101,7 @@ class UpCommand:
             raise StopError(f"`edgewater up` needs {', '.join(missing)}, not installed: {advise_install('all')}")
         self.options = options = classify_files(options)
         self._out = out or sys.stdout
+        self._before_functions = before_functions
         self._configuration = StackConfig(options.config)
         self._settings_warnings = self._configuration.check()
         settings = load_sections(options.config)
@@ -139,13 +145,10 @@ class UpCommand:
         self._status = StatusFile(None, "up")
         self._log_forwarder = LogForwarder(self._stack.supervisor.run_dir) if wants_json_logs() else None
 
-    def run(
-        self, set_up: Callable[[Stack, str], str] | None = None, before_functions: Callable[[Stack], None] | None = None
-    ) -> int:
+    def run(self, set_up: Callable[[Stack, str], str] | None = None) -> int:
         """Run until SIGINT or SIGTERM, and return the exit status. Raise StopError if a required service cannot run.
 
         `set_up` is called with the running stack and the console's address. It returns a text to replace the banner.
-        `before_functions` is called once the lake exists, and before any function sends a reading.
         """
         interrupt_on_stop_signals()
         process_health.add_readiness_check(self._find_ingestion_problem)
@@ -155,7 +158,7 @@ class UpCommand:
                 self._status = StatusFile(self._stack.supervisor.run_dir, "up")
                 self._last_run.keep()
                 self._on_check()
-                addresses = self._start(before_functions)
+                addresses = self._start()
                 self._stack.supervisor.require_only(_INGESTION)
                 self._state = "running"
                 self._write_status()
@@ -217,7 +220,7 @@ class UpCommand:
 
     # Starting
 
-    def _start(self, before_functions: Callable[[Stack], None] | None) -> StackAddresses:
+    def _start(self) -> StackAddresses:
         options = self.options
         stack = self._stack
         assert stack.lock is not None, "entered"
@@ -289,9 +292,9 @@ class UpCommand:
             self._ports |= start_controller(stack, addresses, access, self._gateway, saved_ports, self._log_event)
         stack.lock.save_ports(self._ports)
         self._start_jobs_mapping_and_alarms()
-        if before_functions is not None:
+        if self._before_functions is not None:
             stack.wait_for_log_client("worker")
-            before_functions(stack)
+            self._before_functions(stack)
         self._programs.start_functions()
         if urls := self._get_http_urls():
             stack.lock.save_ports({**self._ports, "http": min(int(url.rpartition(":")[2]) for url in urls)})
