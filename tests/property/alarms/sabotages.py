@@ -112,6 +112,6 @@ SABOTAGES = {
         0, "delivery.outbox:NotificationOutbox._list_destinations", "is not None:", "is not None and False:"
     ),
     "nobody-is-told-of-failures": _replace(
-        0, "service:AlarmService._evaluate_builtin_rules", "in self._sender.problems.items():", "in ():"
+        0, "built_in_rules:BuiltInEvaluator.evaluate", "in self._sender.problems.items():", "in ():"
     ),
 }
