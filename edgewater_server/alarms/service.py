@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from edgewater.protocol.fixed_phrases import format_receiver_failure
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.services import OpenAlarm
 from edgewater.system.clock import Clock, SystemClock, read_utc
@@ -363,8 +364,8 @@ class AlarmService:
 
     def get_status_fields(self) -> dict[str, Any]:
         """Return the fields for the status file. Call `run_once()` first."""
-        failing = [f"[to.{name}]: {reason}" for name, (_, reason) in self._sender.problems.items()]
-        failing += [f"[to.{name}]: {reason}" for name, reason in self._calls.describe_problems().items()]
+        failing = [format_receiver_failure(name, reason) for name, (_, reason) in self._sender.problems.items()]
+        failing += [format_receiver_failure(name, reason) for name, reason in self._calls.describe_problems().items()]
         failing = [text[:500] for text in failing[:_FAILING_IN_STATUS_MAX]]
         problems = [
             *failing,

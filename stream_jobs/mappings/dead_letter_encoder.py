@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from edgewater.errors import quote_value
 from edgewater.protocol.dead_letter_records import RATE_MAX, TokenBucket, encode_dead_letter
+from edgewater.protocol.fixed_phrases import format_mapping_prefix
 from edgewater.system.clock import Clock
 from stream_jobs.service_alerts import DataLoss
 
@@ -41,7 +42,7 @@ class DeadLetterEncoder:
                 self._rates[mapping] = TokenBucket()
 
         if self._rates[mapping].try_acquire(now_s):
-            reason = f"{prefix}mapping {mapping}: {reason}"
+            reason = f"{prefix}{format_mapping_prefix(mapping)}{reason}"
             return encode_dead_letter(payload, topic=topic, reason=reason, time_us=time_us)
         if now_s >= self._alarms_at_s.get(mapping, 0.0):
             self._alarms_at_s[mapping] = now_s + _ALARM_INTERVAL_S

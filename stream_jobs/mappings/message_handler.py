@@ -21,14 +21,13 @@ import operator
 from collections.abc import Callable, Collection, Sequence
 
 from edgewater.errors import DecodeError, quote_value
+from edgewater.protocol.fixed_phrases import PARTIAL_REASON_PREFIX, REFUSED_REASON_PREFIX
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
 from stream_jobs.mappings.decoding.device_names import advise_on_collision, describe_twins
 from stream_jobs.mappings.decoding.partial_letters import (
     DEVICE_PATH_PREFIX,
-    PARTIAL_REASON_PREFIX,
-    REFUSED_REASON_PREFIX,
     describe_left_out,
     encode_partial_payload,
     fits_into_letter,

@@ -15,6 +15,7 @@ from edgewater.errors import RejectError
 from edgewater.limits import EPOCH_FORGET_AFTER_S
 from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
+from edgewater.protocol.fixed_phrases import describe_line
 from edgewater.protocol.wire import encode_close
 from edgewater.system.clock import ManualClock
 from edgewater_server.mqtt_broker.enrollment_list import EnrollmentList
@@ -26,7 +27,6 @@ from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
-from stream_jobs.mappings.formats.line_protocol import describe_line
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord

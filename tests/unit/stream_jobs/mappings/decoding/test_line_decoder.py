@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from edgewater.protocol.dead_letter_records import decode_dead_letter
+from edgewater.protocol.fixed_phrases import find_line_precision
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.decoding import line_fast_path
 from stream_jobs.mappings.decoding.line_decoder import SEPARATE_LETTERS_MAX, LineDecoder
-from stream_jobs.mappings.formats.line_protocol import find_line_precision, split_lines
+from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
