@@ -23,16 +23,12 @@ from edgewater.text.plurals import count_of
 
 __all__ = [
     "DEVICE_PATH_PREFIX",
-    "PARTIAL_REASON_PREFIX",
-    "REFUSED_REASON_PREFIX",
     "decode_partial_payload",
     "describe_left_out",
     "encode_partial_payload",
     "fits_into_letter",
 ]
 
-PARTIAL_REASON_PREFIX = "part of a message of "
-REFUSED_REASON_PREFIX = "refused by "
 DEVICE_PATH_PREFIX = "device="
 
 

@@ -17,8 +17,6 @@ from stream_jobs.mappings.decoding.payloads import decode_text
 __all__ = [
     "PRECISIONS_NS",
     "BadLineError",
-    "describe_line",
-    "find_line_precision",
     "parse_line_protocol",
     "parse_point",
     "split_lines",
@@ -43,7 +41,6 @@ _FIELDS = re.compile(_FIELD, re.DOTALL)
 _LINE = re.compile(
     rb"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>%b(?:,%b)*+))?[^\n]*)|\Z)" % (_FIELD, _FIELD), re.DOTALL
 )
-_LINE_DESCRIPTION = re.compile(rf"line \d+(?: and \d+ more)?(?:, precision ({'|'.join(PRECISIONS_NS)}))?: ")
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
@@ -105,19 +102,3 @@ def _has_repeated_field(line: bytes, point: dict[str, Any]) -> bool:
 def parse_line_protocol(payload: bytes) -> list[dict[str, Any]] | None:
     """Return an object for each line, or None if there is none. Raise DecodeError if any line is malformed."""
     return [parse_point(line) for _, line in split_lines(decode_text(payload).encode())] or None
-
-
-def describe_line(number: int, precision: str, more_lines: int = 0) -> str:
-    """Return the start of the reason why a line is rejected. A dead letter keeps its precision there."""
-    description = f"line {number}"
-    if more_lines:
-        description += f" and {more_lines} more"
-    if precision:
-        description += f", precision {precision}"
-    return f"{description}: "
-
-
-def find_line_precision(reason: str) -> str:
-    """Return the precision that `describe_line()` was given, or "" if the reason has none."""
-    match = _LINE_DESCRIPTION.match(reason)
-    return match[1] if match and match[1] else ""
