@@ -26,7 +26,7 @@ from tests.support.wait import DEADLINE_S, until
 
 __all__ = ["HOW_TO_INSTALL", "Browser", "chromium", "wait_for_download"]
 
-HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium)"
+HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium-headless-shell)"
 _OPTIONS = (
     "--headless=new",
     "--no-sandbox",
@@ -51,7 +51,8 @@ class _NavigatedError(Exception):
 
 def chromium() -> str | None:
     """Return the path of Chromium, or None if it is not installed."""
-    return shutil.which("chromium") or shutil.which("chromium-browser")
+    # The headless shell has the same engine without the browser's own interface, and needs half of the CPU time.
+    return shutil.which("chromium-headless-shell") or shutil.which("chromium") or shutil.which("chromium-browser")
 
 
 def wait_for_download(folder: Path, pattern: str) -> Path:
