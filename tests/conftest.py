@@ -50,6 +50,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Kafka's nodes live for seconds here: Java's second compiler would take half of their processor time and pay back none.
 os.environ.setdefault("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1")
+# Each import of NumPy would start threads that spin while they wait for work.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
 # In memory, where there is room: to sync and delete their thousands of files on a disk takes longer than the tests.
 _MEMORY = Path("/dev/shm")  # noqa: S108 - for folders with names of their own

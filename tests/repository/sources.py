@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import gc
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -55,9 +56,12 @@ def python_files(*folder_names: str) -> list[Path]:
     ]
 
 
+@functools.cache
 def parse_file(path: Path) -> ast.Module:
-    """Parse a file. Trees are not cached, because that slows the garbage collector more than reparsing costs."""
-    return ast.parse(path.read_text("utf-8"), str(path))
+    """Return a file's syntax tree, which all checks share."""
+    tree = ast.parse(path.read_text("utf-8"), str(path))
+    gc.freeze()  # Otherwise the garbage collector would spend more on the cached trees than parsing them again costs.
+    return tree
 
 
 def walk_statements(node: ast.AST) -> Iterator[ast.stmt]:

@@ -8,6 +8,7 @@ import pkgutil
 from tests.support.page_reads import record_page_reads
 
 record_page_reads()
+gc.disable()  # Imports create many objects and little garbage.
 for _package in ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server"):
     for _module in pkgutil.walk_packages(importlib.import_module(_package).__path__, f"{_package}."):
         if not _module.name.endswith("__main__"):
@@ -17,3 +18,4 @@ importlib.import_module("tests.support.forked")
 # Faust takes its module's place and has no spec, which is an error for whoever asks whether it is installed.
 importlib.import_module("faust").__spec__ = importlib.machinery.ModuleSpec("faust", None)
 gc.freeze()
+gc.enable()
