@@ -6,14 +6,28 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import lake
-from tests.support.services.released_wheels import RELEASES_FOLDER
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES_FOLDER
 from tests.support.wait import until
 
 
 def releases_with(file: str) -> list[Path]:
     """Return the folder of each release that has `file`."""
     return sorted(path.parent for path in RELEASES_FOLDER.glob(f"*/{file}"))
+
+
+def list_stack_cases(file: str, oldest: str) -> list[Any]:
+    """Return the releases with `file` as parameters of a test that runs a whole stack.
+
+    CI runs the oldest and the latest. Other tests open the samples of every release in CI.
+    """
+    in_ci = (oldest, LATEST_RELEASE)
+    return [
+        pytest.param(release, id=release.name, marks=() if release.name in in_ci else pytest.mark.extended)
+        for release in releases_with(file)
+    ]
 
 
 def unpacked(release: Path, kind: str, target: Path) -> Path:

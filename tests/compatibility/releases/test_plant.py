@@ -30,7 +30,7 @@ from edgewater.status.status_file import StatusFile
 from lake import Lake
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
-from tests.compatibility.releases.samples import releases_with, rows_of, unpacked, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, rows_of, unpacked, wait_for_rows
 from tests.support import forked
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.processes import Product, edgewater
@@ -264,6 +264,7 @@ def test_console_users_sign_in_with_their_passwords_and_roles(plant: Path) -> No
                 assert browser.get("/api/overview").status_code == 200
 
 
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
 def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, here: Lake) -> None:
     (plant / "pager").mkdir()
     up = ("up", "hot.py", "means.sql", "totals.py", "--config", "edgewater.toml", "--mqtt-port", "0")

@@ -27,7 +27,7 @@ from edgewater.tls.enrollment_messages import ReadmitRequest, authorities_digest
 from edgewater.tls.identity import client_context, read_certificate_info, server_context
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.readmission import readmit
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.support import forked
 from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.processes import Product, edgewater
@@ -118,6 +118,7 @@ def test_released_log_has_every_record_and_committed_offset_and_accepts_more(rel
     assert found[-1].offset >= wanted["end"]
 
 
+@pytest.mark.parametrize("release", list_stack_cases("expected.json", oldest="7cdfd8e"), indirect=True)
 def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: Path, tmp_path: Path) -> None:
     data, wanted = tmp_path / "data", expected(release)
     for kind in ("lake", "log"):

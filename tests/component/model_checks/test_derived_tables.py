@@ -15,12 +15,12 @@ from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES
 from tests.property.derived.uncommitted_scenarios import EVENTS, build_uncommitted_scenario
 from tests.simulation.lake_transaction.sabotages import Edit, edited
 
-CI_SEEDS = 24
+SEEDS = [pytest.param(number, marks=pytest.mark.extended if number % 2 else ()) for number in range(24)]
 BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
 EVENTS_IN_CI = ("rerun", "replay", "two owners", "power cut that spares the results")
 
 
-@pytest.mark.parametrize("number", range(CI_SEEDS))
+@pytest.mark.parametrize("number", SEEDS)
 def test_tables_equal_a_recomputation(seed: int, number: int) -> None:
     # The step spreads these few seeds over the templates.
     run_scenario(generate_scenario(seed + 5 * number))
