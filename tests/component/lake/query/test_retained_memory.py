@@ -92,6 +92,10 @@ def _count_instances() -> int:
 
 @pytest.mark.parametrize("ask", [_ask_checked, _ask_internal])
 def test_instance_is_closed_only_when_it_has_been_idle(ask: Ask, versions: list[Relation], clock: ManualClock) -> None:
+    # The first query with this text also opens the parser's instance.
+    ask(versions[0], _SUM)
+    connection_cache.close_cached_databases()
+
     counts = []
     for idle_share in (0.6, 0.6, 1.0, 0.6):
         assert ask(versions[0], _SUM).dicts() == [{"total": 45}]
