@@ -40,6 +40,7 @@ from edgewater_server.alarms.silence.ingest_status import (
     IngestStatus,
     StatusSource,
     allow_for_workers,
+    find_services_lacking_a_link,
     list_disconnected_services,
     read_ingest_status,
 )
@@ -280,7 +281,9 @@ class AlarmService:
 
         period_s = compute_period_s(self._clock.monotonic_s() - started_s)
         self._next_status_check_s = started_s + INTERVAL_S * max(0.9, period_s)
-        return committed_until
+
+        # Silence is judged for each mapping, but a query or a held value may depend on any row that still waits.
+        return None if find_services_lacking_a_link(document) else committed_until
 
     def _get_committed_until(self, document: IngestStatus, now: datetime) -> datetime | None:
         """Return the time at which the log's end offsets were sampled, once the workers have reached those offsets.

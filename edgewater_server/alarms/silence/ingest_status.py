@@ -29,6 +29,7 @@ __all__ = [
     "IngestStatus",
     "StatusSource",
     "allow_for_workers",
+    "find_services_lacking_a_link",
     "identify_ingest_processes",
     "list_disconnected_services",
     "list_mapping_outages",
@@ -188,6 +189,16 @@ def allow_for_workers(document: IngestStatus, committed_until: datetime | None) 
     return committed_until - timedelta(seconds=age_s)
 
 
+def find_services_lacking_a_link(document: IngestStatus) -> set[str]:
+    """Return the services that cannot reach a source or the log, so that rows may be waiting for them."""
+    names = {service["name"] for service in _list_ingest_processes(document)}
+    lacking = names.intersection(document.get("disconnected", ()))
+    for bridge in document["bridges"]:
+        if any(broker["state"] != "connected" for broker in bridge["brokers"]):
+            lacking.add(bridge["name"])
+    return lacking
+
+
 def list_disconnected_services(document: IngestStatus) -> list[str]:
     """Return the services that should receive data from devices, but are not running or not connected.
 
@@ -195,10 +206,7 @@ def list_disconnected_services(document: IngestStatus) -> list[str]:
     """
     services = _list_ingest_processes(document)
     down = {service["name"] for service in services if service["state"] != "running"}
-    disconnected = {service["name"] for service in services if service["name"] in document.get("disconnected", ())}
-    for bridge in document["bridges"]:
-        if any(broker["state"] != "connected" for broker in bridge["brokers"]):
-            disconnected.add(bridge["name"])
+    disconnected = find_services_lacking_a_link(document)
 
     if down or disconnected.difference(document.get("reporting_outages", ())):
         return sorted(down | disconnected)

@@ -173,3 +173,15 @@ def test_restart_during_an_outage_neither_blames_its_devices_nor_repeats_its_ala
 
     assert plant.list_blamed_after(100, {"http", "mqtt"}) == set()
     assert [row["rule"] for row in plant.list_alarms()] == ["Edgewater cannot hear mapping kafka"]
+
+
+@pytest.mark.parametrize("fault", ["broker", "cluster"])
+def test_state_does_not_outlast_its_for_while_its_end_may_be_waiting_at_the_source(plant, fault):
+    plant.set_rule('reading = "t"\nequals = 4\nfor = "1m"')
+    assert plant.list_blamed_after(20, {"mqtt", "kafka"}) == set()
+
+    plant.set_fault(fault)
+    assert plant.list_blamed_after(100, set()) == set()
+
+    plant.set_fault("")
+    assert plant.list_blamed_after(40, set()) == {"mqtt", "kafka"}
