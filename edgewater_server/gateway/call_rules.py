@@ -28,7 +28,7 @@ LOCAL = "@local"
 
 CALL_RULE_KEYS = {
     "function": "Required. A function without a rule can be called only by `@local`.",
-    "callers": "The names of certificates. The default, `@local`, is any caller of a gateway that has no `identity`.",
+    "callers": "The names of certificates. The default, `@local`, is any caller of an HTTP gateway without `identity`.",
     "devices": "The devices on which the call may run. The default is all.",
     "strategy": "Load balancing: `least-busy` (the default) takes the less busy of two random devices. The others are "
     "`random`, `round-robin`, `weighted` (by `weight` in each `[agent]`) and `hash`.",

@@ -71,8 +71,9 @@ class BasePahoClient(paho.Client):
         self.proxy: HttpProxy | None = None
         """Set this before connecting."""
         self.tls_error = ""
-        self.tls_refused = False
         """The last TLS error while reading. With TLS 1.3, a rejected certificate is reported after the handshake."""
+        self.tls_refused = False
+        """Whether that error is a refusal whose cause only the broker's log has."""
 
     def limit_in_flight(self, messages_max: int) -> None:
         """Set how many messages may be in flight. Call this before the first message of a connection is published."""

@@ -114,7 +114,7 @@ CALL_KEYS = {
     "{number} {device} {site} {reading} {value} {bound} {severity} {text}`.",
     "end": "The arguments for its end. Without them, nothing is called then.",
     "expires": 'A call that has not started within this time (`"1m"`) never does.',
-    "identity": "The folder with the client certificate, if the gateway requires one. Without it, the caller in "
+    "identity": "The folder with the client certificate, if the HTTP gateway requires one. Without it, the caller in "
     "`[[calls]]` is `@local`.",
 }
 """The keys of a receiver that calls a function on a device."""
