@@ -90,7 +90,7 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
     if script == "pictures.py":
         # It has a memory limit, and the libraries that a forked process inherits would add about 70 MB.
         done = subprocess.run(command, cwd=tmp_path, timeout=timeout_s, capture_output=True, text=True, check=False)
-    elif script in ("dashboard.py", "postgres_port.py", "remote_lake.py", "small_queries.py"):
+    elif script in ("counter_panels.py", "dashboard.py", "postgres_port.py", "remote_lake.py", "small_queries.py"):
         # The console yields the CPU to every process of its session, so other tests would make its queries time out.
         done = subprocess.run(
             command,
