@@ -15,7 +15,7 @@ PATIENCE = float(os.environ.get("EDGEWATER_PATIENCE", "1"))
 """The factor for every deadline. Raise it on an overloaded machine."""
 DEADLINE_S = 60 * PATIENCE
 """How long a test waits before it fails instead of hanging. A passing test never waits this long."""
-_PAUSE_MAX_S = 1.5
+_PAUSE_MAX_S = 0.5
 
 
 def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what: str = "", poll_s: float = 0.01) -> T:
