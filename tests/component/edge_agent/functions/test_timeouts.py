@@ -21,18 +21,24 @@ HANGS_ON_THIRD_CALL = {
 HANG = "def hang(number):\n    return time.sleep(999) if number == 2 else number\n"
 
 
+def run_until_killed(device, kind):
+    # The other kinds start their calls at once and run for only a second, which a busy machine can miss.
+    if kind == "on_topic":
+        device.wait_for("scale")
+        device.publish(0, 1, 2)
+    device.wait(lambda: device.state("scale").get("state") == "waiting")
+
+
 @pytest.mark.parametrize("kind", HANGS_ON_THIRD_CALL)
 def test_hung_call_is_killed_after_its_earlier_rows_are_flushed_and_starts_again(device, kind):
-    device.start(HANG + HANGS_ON_THIRD_CALL[kind])
-    device.publish(0, 1, 2)
-    device.wait(lambda: device.state("scale")["state"] == "waiting")
+    device.create(HANG + HANGS_ON_THIRD_CALL[kind], flush_interval_s=3600)
+    run_until_killed(device, kind)
     assert device.values == [0, 1], "they would have waited for an hour"
     assert f"within its timeout of 1 s (file_0.py:{FIRST_LINE + 1})" in device.supervisor.problem
     assert device.supervisor.losses.rows == 0
     device.clock.advance(RESTART_MAX_S)
-    device.wait_for("scale")
-    device.publish(0, 1, 2)
-    device.wait(lambda: device.values == [0, 1, 0, 1])
+    run_until_killed(device, kind)
+    assert device.values == [0, 1, 0, 1]
 
 
 def test_call_that_holds_the_gil_is_killed_by_the_agent(device):
@@ -83,6 +89,6 @@ def test_write_to_the_killed_process_does_not_hide_the_timeout(device, monkeypat
         function.send_unsent()
 
     monkeypatch.setattr(FunctionProcess, "kill_for_timeout", kill_and_write)
-    device.start(HANG + HANGS_ON_THIRD_CALL["every"])
-    device.wait(lambda: device.state("scale")["state"] == "waiting")
+    device.create(HANG + HANGS_ON_THIRD_CALL["every"])
+    run_until_killed(device, "every")
     assert "within its timeout of 1 s" in device.supervisor.problem
