@@ -23,7 +23,7 @@ from tests.support.fakes.probe_plant import MINUTE, Plant
 
 MAPPINGS = """
 [[mappings]]
-name = "http"
+name = "{http_name}"
 http_token = "file:{token_file}"
 format = "influx"
 device = "{{field:tags.host}}"
@@ -50,12 +50,13 @@ class MappedPlant(Plant):
         self._token_file = folder / "token"
         self.start_mappings()
 
-    def start_mappings(self) -> None:
+    def start_mappings(self, http_name: str = "http") -> None:
+        self._http_name = http_name
         self._token_file.write_text("t" * 32)
         settings = MappingSettings(
             run_dir=str(self._folder / "run"), http_port=0, mqtt="mqtt://127.0.0.1:1", bootstrap_servers="127.0.0.1:1"
         )
-        mappings = parse_mappings(Path("m.toml"), MAPPINGS.format(token_file=self._token_file))
+        mappings = parse_mappings(Path("m.toml"), MAPPINGS.format(token_file=self._token_file, http_name=http_name))
         self.mappings = MappingService(settings, mappings, self.clock)
         self.set_fault("")
 
@@ -78,7 +79,8 @@ class MappedPlant(Plant):
 
     def send(self, device: str, value: object, function: str = "measure", **report: Any) -> None:
         super().send(device, value, function, **report)
-        self.mappings._record_devices(DeviceActivity(Counter([device]), mapping=device))
+        mapping = self._http_name if device == "http" else device
+        self.mappings._record_devices(DeviceActivity(Counter([device]), mapping=mapping))
 
     def list_blamed_after(self, duration_s: int, senders: set[str]) -> set[str]:
         self.run(duration_s, dict.fromkeys(senders, 4.0))
@@ -173,6 +175,30 @@ def test_restart_during_an_outage_neither_blames_its_devices_nor_repeats_its_ala
 
     assert plant.list_blamed_after(100, {"http", "mqtt"}) == set()
     assert [row["rule"] for row in plant.list_alarms()] == ["Edgewater cannot hear mapping kafka"]
+
+
+def test_outage_of_a_mapping_that_is_no_longer_configured_ends_and_hides_no_device(plant):
+    plant.list_blamed_after(20, DEVICES)
+    plant.set_fault("token")
+    assert plant.list_blamed_after(100, {"kafka", "mqtt"}) == set()
+    assert len(plant.list_server_alarms()) == 1
+
+    plant.stop_mappings()
+    plant.start_mappings(http_name="telegraf")
+    assert plant.list_blamed_after(100, {"kafka", "mqtt"}) == {"http"}
+    assert plant.list_server_alarms() == []
+
+
+def test_device_waits_for_its_mapping_under_the_new_name(plant):
+    plant.list_blamed_after(20, DEVICES)
+    plant.stop_mappings()
+    plant.start_mappings(http_name="telegraf")
+    plant.list_blamed_after(20, DEVICES)
+
+    plant.set_fault("token")
+    assert plant.list_blamed_after(100, {"kafka", "mqtt"}) == set()
+    (text,) = plant.list_server_alarms()
+    assert text.startswith("No data arrives through mapping telegraf, because ")
 
 
 @pytest.mark.parametrize("fault", ["broker", "cluster"])
