@@ -114,11 +114,15 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
 
 def _index_mappings(services: dict[str, MappingStatus]) -> dict[tuple[str, str], MappingEntry]:
     entries = {(name, entry["mapping"]): entry for name, service in services.items() for entry in service.mappings}
-    active = {key: entry for key, entry in entries.items() if entry.get("role") != "standby"}
+    index = {key: entry for key, entry in entries.items() if entry.get("role") != "standby"}
 
     # After a handover, devices are listed under their former service until the new owner has taken them over.
-    owners = {entry["mapping"]: entry for entry in active.values()}
-    return {(service, name): owners[name] for service, name in entries if name in owners} | active
+    for standby, mapping in sorted(entries.keys() - index.keys()):
+        source_ids = entries[standby, mapping].get("source_ids", ())
+        for name, service in services.items():
+            if service.owns_mapping(mapping, source_ids):
+                index[standby, mapping] = entries[name, mapping]
+    return index
 
 
 def _adapt_to_bridges(status: IngestStatus, stack: StackObservation) -> IngestStatus:

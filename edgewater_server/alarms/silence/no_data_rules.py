@@ -261,10 +261,13 @@ class NoDataEvaluator:
 
     def _update_audible(self, document: IngestStatus, devices: Mapping[str, DevicePresence]) -> None:
         now_s = self._convert(document["at"]).steady_s
-        self._audible_since_s = {}
+        previous, self._audible_since_s = self._audible_since_s, {}
         for name, device in devices.items():
             if (audible_s := measure_audible_s(document, device)) != math.inf:
                 self._audible_since_s[name] = math.inf if audible_s is None else now_s - audible_s
+            elif name in previous and device.get("mapping") not in document.get("mappings", {}):
+                # Nobody reports the outage's end if the mapping was renamed, or while it is between two owners.
+                self._audible_since_s[name] = min(previous[name], now_s)
 
     def _convert(self, wall_s: float) -> SteadyTime:
         timeline = self._timeline

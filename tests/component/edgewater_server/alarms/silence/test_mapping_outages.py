@@ -40,6 +40,9 @@ device = "{{1}}"
 """
 DEVICES = {"http", "kafka", "mqtt"}
 SILENT = 'silent = "1m"'
+OWNER = {"role": "owner", "source_ids": ["north"]}
+CUT_OFF_OWNER = OWNER | {"outage": "it is not subscribed"}
+STANDBY = OWNER | {"role": "standby", "outage": "its service is not its elected owner"}
 
 
 class MappedPlant(Plant):
@@ -48,6 +51,8 @@ class MappedPlant(Plant):
     def __init__(self, folder: Path, lake: Commits) -> None:
         super().__init__(folder, lake)
         self._token_file = folder / "token"
+        self.reported_entries: dict[str, dict[str, Any]] = {}
+        """By service, the fields that it reports for the mapping `mqtt`. The service that is real is `mapping`."""
         self.start_mappings()
 
     def start_mappings(self, http_name: str = "http") -> None:
@@ -101,6 +106,11 @@ class MappedPlant(Plant):
             "mapping": self._describe_mappings() | stamp,
             "mapping-devices": self.mappings._devices.status_fields(now_us) | stamp,
         }
+        real = files["mapping"]
+        for service, fields in self.reported_entries.items():
+            entries = [entry | fields if entry["mapping"] == "mqtt" else entry for entry in real["mappings"]]
+            files[service] = real | {"name": service, "mappings": entries}
+
         stack = StackObservation("data", now_us / 1e6, parse_statuses(files), dict.fromkeys(files, True), {}, {})
         with mock.patch.object(ingest_status, "observe_stack", return_value=stack):
             status = ingest_status.read_ingest_status(self._folder, needs_devices)
@@ -199,6 +209,37 @@ def test_device_waits_for_its_mapping_under_the_new_name(plant):
     assert plant.list_blamed_after(100, {"kafka", "mqtt"}) == set()
     (text,) = plant.list_server_alarms()
     assert text.startswith("No data arrives through mapping telegraf, because ")
+
+
+@pytest.mark.parametrize("rule", [SILENT, MINUTE], ids=["device", "reading"])
+@pytest.mark.parametrize("after", [STANDBY, OWNER | {"mapping": "renamed"}], ids=["handover", "rename"])
+def test_timeouts_begin_again_when_an_outage_ends_without_a_report_from_an_owner(plant, rule, after):
+    plant.set_rule(rule)
+    plant.reported_entries = {"mapping": OWNER, "mapping-2": STANDBY}
+    plant.list_blamed_after(20, DEVICES)
+    plant.reported_entries["mapping"] = CUT_OFF_OWNER
+    assert plant.list_blamed_after(100, {"http", "kafka"}) == set()
+
+    plant.reported_entries["mapping"] = after
+    plant.clock.advance(2)
+    assert plant.evaluate() == set()
+    assert plant.list_blamed_after(40, {"http", "kafka"}) == set()
+    assert plant.list_blamed_after(40, {"http", "kafka"}) == {"mqtt"}
+
+
+@pytest.mark.parametrize(
+    ("partner", "namesake", "blamed"), [(OWNER, CUT_OFF_OWNER, {"mqtt"}), (CUT_OFF_OWNER, OWNER, set())]
+)
+def test_device_of_a_standby_follows_its_partner_and_not_another_site(plant, partner, namesake, blamed):
+    other_site = namesake | {"source_ids": ["south"]}
+    plant.reported_entries = {
+        "mapping": STANDBY,
+        "mapping-1": other_site,
+        "mapping-2": partner,
+        "mapping-3": other_site,
+    }
+    plant.list_blamed_after(20, DEVICES)
+    assert plant.list_blamed_after(100, {"http", "kafka"}) == blamed
 
 
 @pytest.mark.parametrize("fault", ["broker", "cluster"])
