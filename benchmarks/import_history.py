@@ -137,7 +137,7 @@ def main() -> int:
         try:
             is_right = measure_imports(stack.start(), Path(folder), readings, arguments.release)
         finally:
-            stack.product.kill()
+            stack.product.terminate()  # After a kill, its services would still write while the folder is deleted.
     print("right: each reading is stored once" if is_right else "WRONG: readings are stored twice")
     return 0 if is_right else 1
 
