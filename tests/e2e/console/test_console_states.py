@@ -243,6 +243,26 @@ def test_deployments_page_asks_before_a_rollback_and_explains_failed_requests(
         browser.until("!$('.failures')")
 
 
+def test_deployments_page_keeps_its_state_and_the_reason_if_a_click_finds_the_controller_gone(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    controller = install_fake_controller(monkeypatch)
+
+    def lose_controller(*_arguments, **_options):
+        controller.list_deployments.side_effect = RetryError("the controller cannot be reached")
+        raise RetryError("the controller did not answer")
+
+    controller.resume.side_effect = lose_controller
+    with FakeStack(tmp_path) as stack:
+        shown(browser, f"{stack.url}/deployments.html", "#deployments", "boiler", DESK)
+        click(browser, "[aria-label='Resume door']")
+        wait_for_text(browser, ".failures", "last known state")
+        wait_for_text(browser, "[aria-label=door] [role=alert]", "Not changed")
+
+        controller.list_deployments.side_effect = None
+        browser.until("!$('.failures')")
+
+
 def test_deployments_page_shows_every_active_rollout_and_whom_a_complete_one_has_missed(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

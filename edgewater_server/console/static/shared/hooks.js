@@ -75,7 +75,7 @@ export function useBodyClass(name, isSet) {
 
 /**
  * Call `load` whenever `dependencies` change, and again `refreshS` after each answer. A failure is retried. If a
- * refresh fails, the old answer stays, and the page says so under `staleTitle`.
+ * refresh or a reload fails, the old answer stays, and the page says so under `staleTitle`.
  * @template T
  * @param {(() => Promise<T>) | null} load Nothing is loaded while it is null.
  * @param {unknown[]} dependencies
@@ -87,9 +87,13 @@ export function useRequest(load, dependencies, { refreshS, staleTitle = NOT_UPDA
   const [reloads, setReloads] = useState(0);
   const latestLoad = useLatest(load);
 
+  const hasAnswer = useRef(false);
+  useLayoutEffect(() => {
+    hasAnswer.current = false;
+  }, [...dependencies, load === null]);
+
   /** @param {AbortSignal} signal */
   async function follow(signal) {
-    let hasAnswer = false;
     for (let isQuiet = false; latestLoad.current && !signal.aborted; isQuiet = true) {
       const startedMs = performance.now();
       const outcome = await settle(whileLoading(latestLoad.current(), { isQuiet }));
@@ -97,14 +101,14 @@ export function useRequest(load, dependencies, { refreshS, staleTitle = NOT_UPDA
       if (signal.aborted) {
         return;
       }
-      if (outcome.error && hasAnswer) {
+      if (outcome.error && hasAnswer.current) {
         reportFailure(signal, staleTitle, outcome.error.message);
       } else {
-        hasAnswer = !outcome.error;
+        hasAnswer.current = !outcome.error;
         clearFailure(signal);
         setState(outcome);
       }
-      if (hasAnswer && !refreshS) {
+      if (!outcome.error && !refreshS) {
         return;
       }
       await pause(choosePause(refreshS, outcome.error, tookS));
