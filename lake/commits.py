@@ -280,7 +280,8 @@ class Commits:
             return 0
         number = 0
         store = self._uncommitted.get_store()
-        for batch in store.read(names):
+        batches = store.read(names)
+        for batch in batches:
             if chains is not None and batch.position_keys.isdisjoint(chains):
                 continue
             # A rejection means that the position has advanced or the table has changed. The rows are still in the
@@ -288,7 +289,9 @@ class Commits:
             with suppress(FencedError, RejectError):
                 if self.coordinator.read_state(lambda log_state: store.can_commit(batch, log_state)):  # noqa: B023
                     number = self.commit(self.prepare(batch.tables, batch.links))
-        self.coordinator.read_state(lambda log_state: store.delete_obsolete(log_state, self.clock.time_us()))
+
+        visible = self.coordinator.read_state(lambda log_state: store.select_visible(batches, log_state))
+        store.delete_obsolete(names, visible)
         return number
 
     def snapshot(

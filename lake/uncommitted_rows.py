@@ -45,7 +45,7 @@ UNCOMMITTED_BYTES_MAX = MIB
 _FORMAT = "edgewater-held-rows"
 _FILE_NAME = re.compile(r"((?:step-)?[0-9a-f]{32})-(\d{1,18})\.rows")
 _READ_ATTEMPTS = 5
-_GRACE_PERIOD_US = 60_000_000
+_GRACE_PERIOD_S = 60.0
 # With so few rows, waking a thread for each column costs more than its compression.
 _WRITE_OPTIONS = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
 _READ_OPTIONS = pa.ipc.IpcReadOptions(use_threads=False)
@@ -187,15 +187,20 @@ class UncommittedRowStore:
         """Return True if `batch` continues from the latest committed positions."""
         return batch.continues_from({key: chain.transaction for key, chain in log_state.chains.items()})
 
-    def delete_obsolete(self, log_state: LogState, now_us: int) -> None:
-        """Delete other workers' files that are superseded, or that a power loss has truncated."""
-        batches = self.read()
-        needed = {batch.name for batch in self.select_visible(batches, log_state)}
-        # Keep recent files too: their worker is about to replace them with the next one.
-        needed |= {batch.name for batch in batches if batch.at_us > now_us - _GRACE_PERIOD_US}
-        for name in self._storage.list(paths.HELD):
-            if name not in needed and not name.startswith(self._holder):
-                self._storage.delete(f"{paths.HELD}/{name}")
+    def delete_obsolete(self, names: Iterable[str], visible: Iterable[UncommittedBatch]) -> None:
+        """Delete those of other workers' files that are superseded, or that a power loss has truncated.
+
+        List `names` first, then read the files, and then the transaction log that decides which are `visible`.
+        In any other order, a file that was written in between would look superseded.
+        """
+        needed = {batch.name for batch in visible}
+        for name in names:
+            if name in needed or name.startswith(self._holder):
+                continue
+            # Only its age tells a truncated file from one that is being written.
+            path = f"{paths.HELD}/{name}"
+            if self._storage.age_s(path) > _GRACE_PERIOD_S:
+                self._storage.delete(path)
 
 
 def encode_arrow_stream(rows: pa.Table) -> bytes:

@@ -243,9 +243,17 @@ class ObjectStorage:
         self._retry(put, f"writing {path}")
 
     def size(self, path: str) -> int | None:
-        def head() -> int | None:
+        metadata = self._read_metadata(path)
+        return None if metadata is None else metadata["size"]
+
+    def age_s(self, path: str) -> float:
+        metadata = self._read_metadata(path)
+        return 0.0 if metadata is None else time.time() - metadata["last_modified"].timestamp()
+
+    def _read_metadata(self, path: str) -> obstore.ObjectMeta | None:
+        def head() -> obstore.ObjectMeta | None:
             try:
-                return int(obstore.head(self._store, path)["size"])
+                return obstore.head(self._store, path)
             except FileNotFoundError as error:
                 self._raise_if_permanent(error)
                 return None

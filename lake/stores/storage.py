@@ -107,6 +107,10 @@ class Storage(Protocol):
         """Return the size of `path` in bytes, or None if it does not exist."""
         ...
 
+    def age_s(self, path: str) -> float:
+        """Return the seconds since `path` was last written, or 0 if it does not exist."""
+        ...
+
     def probe(self) -> bool:
         """Return True if this machine can use the lake. If it cannot, this may also block or raise an error."""
         ...
@@ -340,11 +344,12 @@ class DirectoryStorage:
         for table in self.list(paths.TABLES):
             log = f"{paths.table_folder(table)}/_delta_log"
             file_paths += [f"{log}/{name}" for name in self.list(log) if _DELTA_TEMPORARY.fullmatch(name)]
-        return tuple(path for path in file_paths if self._age_s(path) > LEFTOVER_S)
+        return tuple(path for path in file_paths if self.age_s(path) > LEFTOVER_S)
 
-    def _age_s(self, path: str) -> float:
+    def age_s(self, path: str) -> float:
         try:
-            return time.time() - Path(self._resolve(path)).stat().st_mtime
+            with _translate_disk_errors(f"looking for {path}"):
+                return time.time() - Path(self._resolve(path)).stat().st_mtime
         except FileNotFoundError:
             return 0.0
 
@@ -353,7 +358,7 @@ class DirectoryStorage:
         try:
             with open(self._resolve(path), "xb") as file:
                 file.write(b"what time is it?")
-            return self._age_s(path)
+            return self.age_s(path)
         except OSError as error:
             raise to_retry_error(error, f"writing {path}") from error
         finally:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import time
 from pathlib import Path
 
 import pytest
 
 import lake
 from edgewater.errors import FencedError
+from edgewater.system.clock import ManualClock
 from lake.commits import Commits, open_commits
 from lake.devices.last_seen import list_seen_devices
 from lake.names.senders import SenderIndex
@@ -141,6 +144,66 @@ class TestFlushing:
         worker.publish()
         assert worker.read_position("readings", 1).transaction == 0
         assert count(worker.location) == 9
+
+
+class TestCleanup:
+    """Each flush deletes obsolete files. These flushes name no partition, so they do nothing else."""
+
+    @pytest.mark.parametrize("has_earlier_file", [False, True])
+    def test_file_that_is_being_written_is_kept(self, worker: Commits, monkeypatch, has_earlier_file: bool) -> None:
+        if has_earlier_file:
+            assert worker.expose_uncommitted({"readings": readings(1, seq=2)}, [link(worker, 2)])
+        open_output = worker.storage.open_output
+
+        def open_and_flush(path):
+            output = open_output(path)
+            open_commits(worker.location).flush_uncommitted([])
+            return output
+
+        monkeypatch.setattr(worker.storage, "open_output", open_and_flush)
+        assert worker.expose_uncommitted({"readings": readings(4, seq=2)}, [link(worker, 3)])
+
+        assert count(worker.location) == 3 + 4
+
+    @pytest.mark.parametrize("clock_ahead_s", [0, 120])
+    @pytest.mark.parametrize("writes_max", [1, 2, 3])
+    def test_files_that_appear_during_a_flush_are_kept(
+        self, worker: Commits, monkeypatch, writes_max: int, clock_ahead_s: int
+    ) -> None:
+        other = open_commits(worker.location, clock=ManualClock(round((time.time() + clock_ahead_s) * 1e6)))
+        list_folder = other.storage.list
+        writes = 0
+
+        def write_and_list(folder):
+            nonlocal writes
+            if folder == paths.HELD and writes < writes_max:
+                writes += 1
+                worker.write({"readings": readings(1, seq=2 * writes)}, [link(worker, 2 * writes)])
+                rows = readings(4, seq=2 * writes + 1, names=("held",))
+                assert worker.expose_uncommitted({"readings": rows}, [link(worker, 2 * writes + 1)])
+            return list_folder(folder)
+
+        monkeypatch.setattr(other.storage, "list", write_and_list)
+        other.flush_uncommitted([])
+
+        assert count(worker.location, "name = 'held'") == 4
+
+    @pytest.mark.parametrize(("state", "is_kept"), [("visible", True), ("committed", False), ("truncated", False)])
+    def test_old_file_is_kept_only_while_readers_need_it(self, worker: Commits, state: str, is_kept: bool) -> None:
+        written_s = time.time() - 120
+        earlier = open_commits(worker.location, clock=ManualClock(round(written_s * 1e6)))
+        rows = {"readings": readings(4, seq=2)}
+        assert earlier.expose_uncommitted(rows, [link(worker, 2)])
+        (file,) = (Path(worker.location) / paths.HELD).iterdir()
+        if state == "committed":
+            worker.write(rows, [link(worker, 2)])
+        elif state == "truncated":
+            file.write_bytes(file.read_bytes()[:-9])
+        os.utime(file, (written_s, written_s))
+
+        worker.flush_uncommitted([])
+
+        assert file.exists() == is_kept
 
 
 class TestRowsThatMustBeCommitted:

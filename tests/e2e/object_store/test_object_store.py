@@ -151,6 +151,8 @@ def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) 
     storage.create("tt/other", b"x", "test")
     assert sorted(storage.list("t")) == sorted([*(f"{number}.json" for number in range(12)), "below"])
     assert (storage.size("t/11.json"), storage.size("t/none"), storage.read("t/none")) == (1, None, None)
+    assert 0 < storage.age_s("t/0.json") < 600
+    assert storage.age_s("t/none") == 0
     storage.delete("t/11.json")
     storage.delete("t/11.json")
     assert "11.json" not in storage.list("t")

@@ -55,6 +55,7 @@ def test_concurrent_create_has_exactly_one_winner(storage: DirectoryStorage) -> 
 def test_operations_on_a_missing_path_do_not_raise(storage: DirectoryStorage) -> None:
     assert storage.read("transactions/none") is None
     assert storage.size("transactions/none") is None
+    assert storage.age_s("transactions/none") == 0
     assert storage.list("no/such/folder") == []
     storage.delete("transactions/none")
 
