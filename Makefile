@@ -79,7 +79,7 @@ $(STAMP): $(LOCK) $(TEST_STAMP)
 demo: $(DEMO_STAMP)  ## run the whole pipeline on this computer's readings, in about a minute
 	@$(BIN)/edgewater demo
 
-test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about two minutes
+test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about three minutes
 	@$(BIN)/python -m tools.run_suites --quick
 
 test-ci: $(STAMP) node_modules/.installed  ## the other tests that are not marked `extended`; needs the programs that `.ci/install` installs
