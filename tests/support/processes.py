@@ -28,7 +28,7 @@ from tests.support.forked import ForkedProcess
 from tests.support.pythons import runs_python
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["ROOT", "Product", "edgewater", "python_module"]
+__all__ = ["ROOT", "Product", "edgewater", "edgewater_console", "python_module"]
 
 ROOT = Path(__file__).resolve().parents[2]
 _TAIL_CHARACTERS = 4000
@@ -38,6 +38,15 @@ _ENTRY = "import sys; from edgewater.cli.main import main; sys.exit(main())"
 def edgewater(*arguments: str | Path) -> list[str]:
     """Return the command line that runs `edgewater ...` with this interpreter, as the console script would."""
     return [sys.executable, "-c", _ENTRY, *map(str, arguments)]
+
+
+def edgewater_console(*options: str | Path) -> list[str]:
+    """Return the command line of a console that keeps its CPU priority, for `subprocess`.
+
+    Otherwise the tests that run meanwhile starve it. `forked.py` does the same for the processes that it starts.
+    """
+    entry = f"import os; os.nice = lambda increment: 0\n{_ENTRY}"
+    return [sys.executable, "-c", entry, "console", *map(str, options)]
 
 
 def python_module(module: str, *arguments: str | Path) -> list[str]:

@@ -16,7 +16,7 @@ import pytest
 from python_calamine import CalamineWorkbook
 
 from tests.support.forked import run
-from tests.support.processes import edgewater
+from tests.support.processes import edgewater, edgewater_console
 from tests.support.required import requires
 from tests.support.services.browser import Browser
 from tests.support.services.running_stack import RunningStack
@@ -166,7 +166,7 @@ def test_alarms_page_shows_a_failing_receiver_until_it_works(tmp_path: Path) -> 
 
 def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
-    command = edgewater("console", "--dir", tmp_path, "--port", "0")
+    command = edgewater_console("--dir", tmp_path, "--port", "0")
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
         try:

@@ -16,7 +16,7 @@ import pytest
 
 import lake
 from edgewater_server.console.access.users import set_password
-from tests.support.processes import edgewater
+from tests.support.processes import edgewater_console
 from tests.support.required import requires
 from tests.support.services.browser import Browser
 from tests.support.wait import DEADLINE_S
@@ -28,7 +28,7 @@ WORDS = "plum kettle north"
 def port(tmp_path: Path) -> Iterator[str]:
     """Start a console that listens on all interfaces, and yield its port."""
     set_password(tmp_path, "anna", WORDS, "look")
-    command = edgewater("console", "--dir", tmp_path, "--host", "0.0.0.0", "--port", "0")
+    command = edgewater_console("--dir", tmp_path, "--host", "0.0.0.0", "--port", "0")
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
         try:

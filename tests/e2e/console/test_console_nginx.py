@@ -20,7 +20,7 @@ from edgewater_server.console.access.auth import FAILURES_MAX
 from edgewater_server.console.access.remote_access import RemoteAccess
 from edgewater_server.console.access.users import set_password
 from tests.support.ports import free_port
-from tests.support.processes import edgewater
+from tests.support.processes import edgewater_console
 from tests.support.required import nginx_binary, requires
 from tests.support.services.browser import Browser, wait_for_download
 from tests.support.services.running_stack import RunningStack
@@ -71,7 +71,7 @@ def run_nginx(folder: Path, port: int, console_port: str, snippet: str = "") -> 
 @contextlib.contextmanager
 def run_console(directory: Path, *options: str) -> Iterator[str]:
     """Run `edgewater console`, and yield the port at which it serves plain HTTP."""
-    command = edgewater("console", "--dir", directory, "--port", "0", *options)
+    command = edgewater_console("--dir", directory, "--port", "0", *options)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as console:
         assert console.stdout is not None
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from tests.support.forked import run
@@ -16,6 +17,16 @@ def test_console_creates_a_missing_data_folder_and_says_so(tmp_path: Path) -> No
     with Product(tmp_path / "run", "console", command) as console:
         assert call(console.ready()["port"], "GET", "/api/overview").status == 200
         assert f"created the directory {folder}" in console.tail()
+
+
+def test_console_runs_at_a_lower_cpu_priority_than_its_parent(tmp_path: Path) -> None:
+    command = edgewater("console", "--dir", tmp_path, "--port", "0", "--run-dir", tmp_path / "run")
+    console = Product(tmp_path / "run", "console", command)
+    console.forked = False
+
+    with console:
+        console.ready()
+        assert os.getpriority(os.PRIO_PROCESS, console.pid) == min(os.nice(0) + 10, 19)
 
 
 def test_console_refuses_a_file_as_its_data_folder(tmp_path: Path) -> None:

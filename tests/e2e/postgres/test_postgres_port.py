@@ -26,7 +26,7 @@ from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, Certifica
 from edgewater_server.console.access.users import set_password
 from tests.support.data.lake_rows import readings
 from tests.support.ports import free_port
-from tests.support.processes import edgewater
+from tests.support.processes import edgewater, edgewater_console
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.services.postgres_wire import SYNC, WireClient, bind, execute, message, parse, query, startup
 from tests.support.services.running_stack import RunningStack
@@ -58,7 +58,7 @@ def start_console(directory: Path, *options: str) -> Iterator[Console]:
         here.commit({"readings": readings(10)})
     port = PostgresPort(free_port(), directory / "console" / "authorities.pem")
     set_password(directory, port.user, port.password, "look")
-    command = edgewater("console", "--dir", directory, "--port", "0", "--postgres-port", str(port.port), *options)
+    command = edgewater_console("--dir", directory, "--port", "0", "--postgres-port", str(port.port), *options)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:
