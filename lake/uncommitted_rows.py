@@ -11,7 +11,8 @@ loses a row that it saw before. Any process may commit the rows (`Commits.flush_
 the worker then finds that its positions have advanced. A power loss may destroy the files, and their rows are then read
 from the message log again.
 
-Limits: a file has at most `UNCOMMITTED_BYTES_MAX` of rows and job state.
+Limits: a file has at most `UNCOMMITTED_BYTES_MAX` of rows and job state. If a worker adds rows while another process
+commits its previous file, the added rows disappear for a few seconds, until the worker has read them again.
 """
 
 from __future__ import annotations
