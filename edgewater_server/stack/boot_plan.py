@@ -1,4 +1,4 @@
-"""What one start of `up` tolerates. `unattended.py` decides that; by default, it tolerates nothing."""
+"""Describe which failures one start of `up` tolerates. The default is none, and `unattended.py` allows more."""
 
 from __future__ import annotations
 
