@@ -117,12 +117,15 @@ def _check_function_file(arguments: argparse.Namespace) -> int:
         for name, function in loaded.functions.items()
     ]
     print(indent("\n".join(align_columns(rows)), "  "))
+    if loaded.warning:
+        print(f"warning: {loaded.warning}", file=sys.stderr)
     return 0
 
 
 def _load_in_this_process(file: Path, config: dict[str, Any]) -> Loaded:
     """Load `file` without a time limit, because Windows has no function processes. Raise StopError if that fails."""
     from edge_agent.functions.ipc_messages import Loaded
+    from edge_agent.functions.load_warning import describe_load_effects
     from edge_agent.functions.loader import load_file
     from edge_agent.functions.user_errors import format_user_error, locate_error
 
@@ -130,7 +133,8 @@ def _load_in_this_process(file: Path, config: dict[str, Any]) -> Loaded:
         program = load_file(file, config)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's file may raise anything
         raise StopError(f"{locate_error(error, str(file), str(file))}: {format_user_error(error)}") from None
-    return Loaded(file.stem, program.declarations, program.version)
+    warning = describe_load_effects(str(file), len(program.functions))
+    return Loaded(file.stem, program.declarations, program.version, warning)
 
 
 def _load_in_subprocess(file: Path, config: dict[str, Any]) -> Loaded:

@@ -157,6 +157,8 @@ class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
     name: str
     functions: dict[str, FunctionDeclaration]
     version: bytes
+    warning: str = ""
+    """See `load_warning.py`."""
 
 
 class FunctionBatch(msgspec.Struct, array_like=True, tag="batch", frozen=True):

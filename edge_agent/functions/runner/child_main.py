@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Protocol
 
 from edge_agent.functions.ipc_messages import AgentChannel, FunctionFailure, Load, Loaded
+from edge_agent.functions.load_warning import describe_load_effects
 from edge_agent.functions.loader import FunctionModule, load_builtin, load_file
 from edge_agent.functions.tracebacks import TracebackFilter
 from edge_agent.functions.user_errors import format_user_error, locate_error
@@ -101,12 +102,13 @@ def serve(channel: AgentChannel) -> None:
             else load_file(Path(load.path), load.config, load.state_dir, load.folder)
         )
         name, _ = program.get_function(load.name)
+        warning = describe_load_effects(load.path, len(program.functions))
         runner = None if load.check else _create_runner(channel, load, program, name)
     except BaseException as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
         _report_last_error(channel, error, load.path, loading=True)
         raise SystemExit(1) from None
 
-    channel.send(Loaded(name, program.declarations, program.version))
+    channel.send(Loaded(name, program.declarations, program.version, warning))
     if _malloc_trim is not None:
         _malloc_trim(0)  # Return the memory that compiling and importing have freed.
     if runner is None:

@@ -60,7 +60,10 @@ class FunctionAdmission:
 
     def admit(self, function: FunctionProcess, message: Loaded) -> None:
         """Let a function run or reject it. Raise StopError if its port is unavailable on an unmanaged agent."""
+        function.load_warning = function.clean_error(message.warning)
         if not function.name:
+            if function.load_warning:
+                log.warning("%s", function.load_warning)
             self._add_functions(function, message)
         if function.rejected:
             return

@@ -133,6 +133,7 @@ class FunctionProcess:
     last_kill_s: float = float("-inf")
     load_error: str = ""
     """Why the most recent attempt to start the function failed, if it did."""
+    load_warning: str = ""
     declaration: FunctionDeclaration | None = None
     mailbox: Mailbox | None = None
     inputs_in_flight: deque[TopicInput | StreamInput] = field(default_factory=deque)

@@ -130,3 +130,26 @@ class TestCheck:
         monkeypatch.setattr(functions, "CHECK_TIMEOUT_S", 0.5)
         (here / "slow.py").write_text("import time\ntime.sleep(3600)\n")
         assert "takes more than 0.5 s to load" in failed(capsys, "check", "slow.py")
+
+
+THREAD = "threading.Thread(target=threading.Event().wait, daemon=True).start()"
+HARMLESS = "import numpy; files = [open(name) for name in (__file__, '/dev/null', '/dev/urandom')]"
+
+
+@pytest.mark.parametrize(
+    ("statement", "names", "warning"),
+    [
+        (THREAD, "ab", "warning: probe.py starts a thread as it loads, once for each of its 2 functions"),
+        ("os.openpty()", "ab", "warning: probe.py opens "),
+        (f"{THREAD}; os.openpty()", "a", ""),
+        (HARMLESS, "ab", ""),
+    ],
+)
+def test_check_warns_if_several_functions_would_share_a_thread_or_a_device(
+    here: Path, capsys: pytest.CaptureFixture[str], statement: str, names: str, warning: str
+) -> None:
+    declarations = "".join(f"@every(1)\ndef {name}(): pass\n" for name in names)
+    (here / "probe.py").write_text(f"import os, threading\nfrom edgewater import every\n{statement}\n{declarations}")
+    assert main(["functions", "check", "probe.py"]) == 0
+    printed = capsys.readouterr().err
+    assert printed.startswith(warning) if warning else printed == ""
