@@ -17,6 +17,7 @@ from edge_agent.uplink.sender import Sender
 from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import AgentStatus
 from edgewater.status.health import process_health
+from edgewater.status.notices import make_load_notice
 from edgewater.status.status_file import StatusFile
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class StatusReporter:
         self._sender.health_reporter.other_problem = join_problems((*problems, *dead_threads))
 
         self._report_stuck_calls()
+        self._sender.health_reporter.load_warning = next(iter(self._list_load_warnings()), "")
         self._file.write(self._build_status(state))
 
     def get_fields(self, state: str) -> dict[str, Any]:
@@ -109,6 +111,12 @@ class StatusReporter:
             log.warning("function %s", stuck[name])
         self._stuck_functions = set(stuck)
         self._sender.health_reporter.stuck_call = "; ".join(stuck.values())
+
+    def _list_load_warnings(self) -> list[str]:
+        by_file = {
+            function.path: function.load_warning for function in self._supervisor.functions if function.load_warning
+        }
+        return sorted(by_file.values())
 
     def _build_status(self, state: str) -> AgentStatus:
         spool = self._sender.spool
@@ -148,7 +156,11 @@ class StatusReporter:
             function_rows_lost=self._supervisor.losses.rows,
             function_messages_lost=self._supervisor.losses.messages,
             functions=self._supervisor.describe_functions(),
-            notices=[*self._sender.spool_writer.list_notices(), *list_hints(self._supervisor.functions)],
+            notices=[
+                *self._sender.spool_writer.list_notices(),
+                *list_hints(self._supervisor.functions),
+                *(make_load_notice(self._device, warning) for warning in self._list_load_warnings()),
+            ],
             warnings=self._stream_names.check(
                 (function.name, function.declaration) for function in self._supervisor.functions
             ),

@@ -35,6 +35,7 @@ class CheckedAgent(msgspec.Struct):
     file_errors: list[tuple[str, str]] = []
     """Each has a location and a message, which may name a more exact one."""
     settings_error: str = ""
+    warnings: list[str] = []
 
 
 def check_agent(files: list[Path], settings_file: Path | None) -> CheckedAgent:
@@ -67,6 +68,8 @@ def _check_files(files: list[Path], config: Mapping[str, Any], checked: CheckedA
             checked.file_errors.append((str(file), str(error)))
             continue
 
+        if loaded.warning:
+            checked.warnings.append(loaded.warning)
         for name, declaration in loaded.functions.items():
             location = _locate_function(file, name)
             try:

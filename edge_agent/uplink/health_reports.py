@@ -76,6 +76,8 @@ class HealthReporter:
         """The current problems with the certificate and the functions. The main thread sets it."""
         self.stuck_call = ""
         """Describes the calls that do not return. The main thread sets it."""
+        self.load_warning = ""
+        """A warning about what a function file does as it loads. The main thread sets it."""
 
     def on_connected(self, reconnects: int, now_s: float) -> None:
         """Make a report due, because earlier ones may be lost."""
@@ -139,6 +141,7 @@ class HealthReporter:
             interval_s=self._interval_s,
             agent_version=self._version,
             reconnects=self._reconnects,
+            load_warning="" if ended else self.load_warning,
         )
         failover.publish(self._topic, health_reports.encode_report(report))
 
@@ -147,7 +150,7 @@ class HealthReporter:
         spool = self._spool
         clock_offset_minutes = round((self._clock.time_us() / 1e6 - now_s) / 60)
         backlog_bytes = spool.bytes if spool.batches > 1 else 0
-        return spool.batches, backlog_bytes, spool.counts.dropped_rows, clock_offset_minutes
+        return spool.batches, backlog_bytes, spool.counts.dropped_rows, clock_offset_minutes, self.load_warning
 
     def _can_skip(self, now_s: float) -> bool:
         return (

@@ -54,7 +54,8 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True):
 
     `interval_s` is the longest time until the next report or batch, or 0 if that is unknown. A device that sleeps
     between runs reports its wake period, and does not set `ended`. `agent_version` is empty if it is unknown.
-    `reconnects` counts the connections after the first one since the agent started. Older agents send none of these.
+    `reconnects` counts the connections after the first one since the agent started. `load_warning` is about a function
+    file that starts a thread or opens a device as it loads. Older agents send none of these.
     """
 
     version: int
@@ -68,6 +69,7 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True):
     interval_s: float = 0.0
     agent_version: str = ""
     reconnects: int = 0
+    load_warning: str = ""
 
 
 def join_problems(problems: Iterable[str]) -> str:
@@ -121,6 +123,7 @@ def make_report(
     interval_s: float = 0.0,
     agent_version: str = "",
     reconnects: int = 0,
+    load_warning: str = "",
 ) -> HealthReport:
     """Return a report of the current version, truncating texts that are too long."""
     return HealthReport(
@@ -135,6 +138,7 @@ def make_report(
         interval_s=interval_s,
         agent_version=agent_version[:PROBLEM_CHARACTERS_MAX],
         reconnects=reconnects,
+        load_warning=load_warning[:PROBLEM_CHARACTERS_MAX],
     )
 
 
@@ -153,7 +157,7 @@ def decode_report(data: bytes) -> HealthReport:
         raise DecodeError(f"not a report: {error}") from None
 
     numbers = (report.time_us, report.backlog_batches, report.backlog_bytes, report.rows_dropped, report.reconnects)
-    longest_text = max(len(report.problem), len(report.stuck_call), len(report.agent_version))
+    longest_text = max(len(report.problem), len(report.stuck_call), len(report.agent_version), len(report.load_warning))
     if report.version != _VERSION or min(numbers) < 0 or longest_text > PROBLEM_CHARACTERS_MAX:
         raise DecodeError(f"report of version {report.version} with {numbers}; this program knows version {_VERSION}")
     if not 0 <= report.interval_s <= INTERVAL_MAX_S:

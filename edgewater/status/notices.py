@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
-__all__ = ["NOTICES_MAX", "Notice"]
+__all__ = ["NOTICES_MAX", "Notice", "make_load_notice"]
 
 NOTICES_MAX = 50
 """Readers show at most this many notices of each level for one service."""
@@ -27,3 +27,9 @@ class Notice(TypedDict):
     text: str
     job: NotRequired[str]
     is_alert: NotRequired[bool]
+
+
+def make_load_notice(device: str, warning: str) -> Notice:
+    """Return the notice for a device's warning about a function file, which begins with the file's name."""
+    file = warning.partition(" ")[0]
+    return Notice(level="warning", kind="function file", name=file, text=f"device {device}: {warning}")

@@ -21,6 +21,7 @@ class _CheckedAgent(msgspec.Struct):
     functions: dict[str, str]
     file_errors: list[tuple[str, str]]
     settings_error: str
+    warnings: list[str]
 
 
 def check_functions(files: Sequence[Path], settings_file: Path | None) -> Findings:
@@ -34,6 +35,7 @@ def check_functions(files: Sequence[Path], settings_file: Path | None) -> Findin
         )
 
         findings.loaded["functions"] = list(checked.functions)
+        findings.warnings += checked.warnings
         for location, message in checked.file_errors:
             findings.add_error(location, message)
         if checked.settings_error:

@@ -227,6 +227,8 @@ class TrackedDevice:
             }
             if self.report.stuck_call:
                 fields["stuck_call"] = self.report.stuck_call
+            if self.report.load_warning:
+                fields["load_warning"] = self.report.load_warning
             if self.report.agent_version:
                 fields["agent_version"] = self.report.agent_version
             if self.report.reconnects:
@@ -275,6 +277,7 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
                 interval_s=entry.get("send_interval_s", 0),
                 agent_version=entry.get("agent_version", ""),
                 reconnects=entry.get("reconnects", 0),
+                load_warning=entry.get("load_warning", ""),
             )
         return PresenceRecord(
             entry["device"],

@@ -121,3 +121,17 @@ def test_server_names_the_cause_of_a_kill_after_the_function_has_restarted(fleet
     problem = "function level: restarted (killed by SIGKILL)"
     command = edgewater("status", "--dir", fleet.data_dir, "--json")
     fleet.wait(lambda: problem in run_bytes(command).stdout.decode(), "the cause on the server")
+
+
+def test_status_and_check_warn_of_a_port_that_two_functions_open(fleet, serial_port):
+    _, path = serial_port
+    source = f"import os\nfrom edgewater import every\nos.open({path!r}, os.O_NOCTTY)\n"
+    file = fleet.write("shared.py", source + "@every(1)\ndef first(): pass\n@every(1)\ndef second(): pass\n")
+    warning = f"shared.py opens {path} as it loads"
+    assert f"warning: {warning}" in fleet.run("check", file)
+
+    def read_status():
+        return run_bytes(edgewater("status", "--dir", fleet.data_dir)).stdout.decode()
+
+    fleet.add_device("scanner-1", file, accepts=False)
+    fleet.wait(lambda: f"warning: device scanner-1: {warning}" in read_status(), "the warning")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from edge_agent.settings import AgentSettings
 from edgewater.protocol.health_reports import decode_report, make_report
 from edgewater.status.ingest import DevicesStatus
 from edgewater.status.jobs import DerivedTableEntry
+from edgewater.status.status_file import STATUS_BYTES_MAX
 from edgewater_server.stack.live_alerts import ConditionWatch
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
@@ -27,6 +29,7 @@ NOW_US = round(NOW_S * 1e6)
 def build_report(tracker: PresenceTracker) -> StatusReport:
     observation: Any = observed()
     observation.files["bridge-devices"] = DevicesStatus(**tracker.status_fields(NOW_US))
+    observation.alive["bridge-devices"] = True
     return build_status_report(observation, None)
 
 
@@ -78,6 +81,30 @@ def test_stuck_call_is_a_warning_until_it_returns(site: Site, where: str) -> Non
     ]
     site.function.stuck_s = 0
     assert site.get_status(where)["warnings"] == []
+
+
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_load_warning_is_shown_until_the_file_is_corrected(site: Site, where: str) -> None:
+    site.function.load_warning = "scale.py starts a thread"
+    status = site.get_status(where)
+    assert status["problems"] == []
+    assert [warning["text"] for warning in status["warnings"]] == ["device pi4: scale.py starts a thread"]
+
+    site.function.load_warning = ""
+    site.agent.sender.health_reporter.next_report_s = 0.0
+    assert site.get_status(where)["warnings"] == []
+
+
+def test_load_warnings_of_a_fleet_are_shown_once_each_and_fit_the_status_file() -> None:
+    tracker = PresenceTracker(1000)
+    counts: Any = {"backlog_batches": 0, "backlog_bytes": 0, "rows_dropped": 0}
+    for number in range(600):
+        warning = "a.py starts a thread" if number % 2 else f"b{number}.py opens " + "\N{GRINNING FACE}" * 300
+        tracker.record_report(f"pi{number}", NOW_US, make_report(time_us=0, problem="", load_warning=warning, **counts))
+
+    fields = tracker.status_fields(NOW_US)
+    assert [notice["name"] for notice in fields["notices"]].count("a.py") == 1
+    assert len(json.dumps(fields)) <= STATUS_BYTES_MAX
 
 
 def test_growing_duration_of_a_stuck_call_causes_no_further_reports(site: Site) -> None:
