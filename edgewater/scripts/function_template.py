@@ -16,7 +16,8 @@ from edgewater import every, on_topic
 
 
 # Called every 10 seconds. Return a dict of readings (name -> number), or one number, which is named after the function.
-@every(10)
+# With timeout=, the agent restarts the function if a call takes over 5 seconds, or if its calls keep failing.
+@every(10, timeout=5)
 def NAME():
     temperature = 21.5  # read your sensor here
     return {"temperature": temperature}

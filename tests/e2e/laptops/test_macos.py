@@ -138,7 +138,7 @@ def test_new_project_is_checked_reloaded_killed_and_resumed(mac, tmp_path) -> No
     mac.run(*EDGEWATER, "init")
     assert "no errors" in mac.run(*EDGEWATER, "check")
     function = tmp_path / "boiler.py"
-    source = function.read_text().replace("@every(10)", "@every(0.2)")
+    source = function.read_text().replace("@every(10,", "@every(0.2,")
     function.write_text(source)
 
     with mac.start(*EDGEWATER, "up") as up:

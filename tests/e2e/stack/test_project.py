@@ -118,7 +118,7 @@ def edit_each_kind_of_file(project):
     project.wait_for(temperatures, [21.5])
 
     project.append("calibration.py", "OFFSET = 1\n")
-    project.edit("boiler.py", "@every(10)", "import calibration\n@every(0.2)")
+    project.edit("boiler.py", "@every(10, timeout=5)", "import calibration\n@every(0.2)")
     project.edit("boiler.py", "21.5", "80 + calibration.OFFSET")
     project.wait_for(temperatures, [81])
 
