@@ -12,7 +12,6 @@ and bytes.
 
 from __future__ import annotations
 
-import itertools
 from array import array
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from typing import Any, TypeVar, overload
 
 from edge_agent.functions.rows.numeric_arrays import to_float_array, to_integer_array, to_time_array
 from edge_agent.functions.rows.plain_text import to_plain_text
+from edge_agent.functions.rows.snapshots import snapshot_row, snapshot_rows
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.columns import choose_code_type
@@ -78,6 +78,11 @@ class FunctionDeclaration:
     def written_streams(self) -> tuple[str, ...]:
         """The streams that get the function's rows."""
         return (READINGS, READINGS_TEXT) if self.stream == READINGS else (self.stream,)
+
+    @property
+    def accepts_restarts(self) -> bool:
+        """Whether the function's author expects the agent to replace its process after a failure."""
+        return bool(self.timeout_s) or self.continuous
 
     @property
     def trigger(self) -> str:
@@ -415,8 +420,11 @@ def child(name: str, result: object) -> ChildResult:
         child('meter-1', {'voltage': 230.0})
     """
     if isinstance(result, Iterator):
-        # A generator's body is user code, so it must run within the call. One more row lets the collector reject it.
-        result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+        result = snapshot_rows(result, CALL_ROWS_MAX)  # A generator's body is user code, so it runs within the call.
+    elif type(result) in (list, tuple):
+        result = type(result)(map(snapshot_row, result))
+    else:
+        result = snapshot_row(result)
     return ChildResult(to_plain_text(name), result)
 
 

@@ -146,9 +146,15 @@ class Listen(msgspec.Struct, array_like=True, tag="listen", frozen=True):
 class Stop(msgspec.Struct, array_like=True, tag="stop", frozen=True):
     """Asks the process to stop calling the function, send its buffered rows and exit."""
 
+    is_restart: bool = False
+    """Whether the function has failed. A full spool must then not delay a restart that an immediate reader needs."""
+
 
 class Stopped(msgspec.Struct, array_like=True, tag="stopped", frozen=True):
-    """The process has sent all its rows after Stop. It has not started on any unacknowledged input."""
+    """The process has sent all its rows and exits. It has not started on any unacknowledged input.
+
+    Without a Stop before it, the process asks for a restart because of the `background_error` in its last report.
+    """
 
 
 class Loaded(msgspec.Struct, array_like=True, tag="loaded", frozen=True):
@@ -248,6 +254,9 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
         calls_with_left_out: The number of calls from which a value was dropped.
         left_out_reason: Why the last value was dropped.
         new_types: The counts of `value_types.py` since the previous report, if the function is deployed.
+        succeeded: The number of calls that did not fail.
+        timer_failures: The timer calls that have raised an exception since the last successful call.
+        background_error: The uncaught exception of a thread or task, which successful calls do not clear.
     """
 
     calls: int
@@ -268,6 +277,9 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     calls_with_left_out: int = 0
     left_out_reason: str = ""
     new_types: dict[str, int] = msgspec.field(default_factory=dict)
+    succeeded: int = 0
+    timer_failures: int = 0
+    background_error: str = ""
 
 
 FromAgent: TypeAlias = (
@@ -353,6 +365,15 @@ class AgentChannel:
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []
         """File descriptors that arrived with frames. The handler of such a frame removes its descriptor."""
+
+    @property
+    def has_buffered_message(self) -> bool:
+        """Whether `receive()` has a message even if the socket is not readable."""
+        return bool(self._received)
+
+    def fileno(self) -> int:
+        """Return the socket's descriptor, on which an event loop can wait."""
+        return self._connection.fileno()
 
     def send(self, message: FromFunction) -> None:
         """Send a message, blocking while the agent is not reading. Raise OSError if the agent is gone."""

@@ -24,6 +24,7 @@ from edge_agent.working_folder import enter_working_folder
 from edgewater.system.clock import SystemClock
 from edgewater.system.operating_system import set_orphan_signal
 
+from .background_failures import BackgroundFailures
 from .function_runner import FunctionRunner
 
 __all__ = ["exit_with_parent", "main", "serve"]
@@ -55,18 +56,22 @@ def main(descriptor: int, agent_pid: int) -> None:
     os.register_at_fork(after_in_child=connection.close)
 
     channel = AgentChannel(connection)
+    background = BackgroundFailures()
+    background.watch_threads()
     try:
-        serve(channel)
+        serve(channel, background)
     except _AGENT_GONE:
         raise SystemExit(0) from None
 
 
-def _create_runner(channel: AgentChannel, load: Load, program: FunctionModule, name: str) -> _Runnable:
+def _create_runner(
+    channel: AgentChannel, load: Load, program: FunctionModule, name: str, background: BackgroundFailures
+) -> _Runnable:
     if program.functions[name].declaration.http:
         from edge_agent.functions.wsgi.http_runner import HttpRunner
 
-        return HttpRunner(channel, load.path, program.functions[name].call)
-    return FunctionRunner(channel, load, program, SystemClock())
+        return HttpRunner(channel, load.path, program.functions[name].call, background)
+    return FunctionRunner(channel, load, program, SystemClock(), background)
 
 
 def _prepare_process(load: Load, output_descriptor: int) -> None:
@@ -86,7 +91,7 @@ def _prepare_process(load: Load, output_descriptor: int) -> None:
         activate_packages(load.import_paths)
 
 
-def serve(channel: AgentChannel) -> None:
+def serve(channel: AgentChannel, background: BackgroundFailures) -> None:
     """Load the function that the first message names, and run it until Stop."""
     while (load := channel.receive(_LOAD_POLL_S)) is None:
         pass  # A frame with a large configuration arrives in parts.
@@ -103,7 +108,7 @@ def serve(channel: AgentChannel) -> None:
         )
         name, _ = program.get_function(load.name)
         warning = describe_load_effects(load.path, len(program.functions))
-        runner = None if load.check else _create_runner(channel, load, program, name)
+        runner = None if load.check else _create_runner(channel, load, program, name, background)
     except BaseException as error:  # noqa: BLE001 - a user's file may raise anything when it is loaded
         _report_last_error(channel, error, load.path, loading=True)
         raise SystemExit(1) from None
@@ -114,6 +119,7 @@ def serve(channel: AgentChannel) -> None:
     if runner is None:
         return
 
+    background.stop_printing()
     try:
         runner.run()
     except _AGENT_GONE:

@@ -3,7 +3,9 @@
 Guarantees: rows that the agent has not acknowledged are lost with this process. An input (a message, or another
 function's rows) is acknowledged after the call whatever its outcome, so it is processed at most once. After Stop, only
 gateway calls that have already arrived are run, and the agent keeps the remaining messages for the next process.
-Buffered rows are flushed on time and on Stop, even during a long call (`long_calls.py`).
+Buffered rows are flushed on time and on Stop, even during a long call (`long_calls.py`). An async function's event
+loop runs whenever the main thread waits. If a thread or task fails in a function that accepts restarts, the process
+stops as if it had received Stop.
 
 Limits: while UNACKED_BATCHES_MAX batches of a stream are unacknowledged, the function is not called. The backlog is
 then reported to the agent every second, and the delayed calls are skipped and counted. `batch_outbox.py` has the
@@ -51,6 +53,7 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
+from .background_failures import BackgroundFailures
 from .batch_outbox import BatchOutbox
 from .call_location import locate_coroutine, locate_thread
 from .invocation import FunctionInvoker
@@ -63,15 +66,27 @@ REPORT_INTERVAL_S = 1.0
 _LAST_YIELD_S = 0.5
 """After Stop, how long a `@continuous` function has to reach a `yield`, at which it can be closed in order."""
 _KILL_WAIT_S = 60.0
+_LOOP_WAIT_MIN_S = 0.002
+"""An event loop rounds its waits up to milliseconds, which would make a fast timer skip calls."""
+_UNRETRIEVED_MAX_S = 10.0
+"""How long a task's exception may stay unretrieved during a call that may be waiting for that task forever."""
 
 
 class FunctionRunner:
     """Calls one function according to its trigger until the agent sends Stop."""
 
-    def __init__(self, channel: AgentChannel, load: Load, program: FunctionModule, clock: Clock) -> None:
+    def __init__(
+        self,
+        channel: AgentChannel,
+        load: Load,
+        program: FunctionModule,
+        clock: Clock,
+        background: BackgroundFailures | None = None,
+    ) -> None:
         self.name, declared = program.get_function(load.name)
         self._path = load.path
         self._call = declared.call
+        self._background = background or BackgroundFailures()
         self._invoker = FunctionInvoker(
             self.name,
             declared,
@@ -79,6 +94,7 @@ class FunctionRunner:
             batch_rows=load.batch_rows,
             flush_interval_s=load.flush_interval_s,
             device=load.device,
+            background=self._background,
         )
         self._once = load.once
         if load.once:
@@ -100,8 +116,11 @@ class FunctionRunner:
         self._calls_with_left_out = 0
         self._value_problem = ""
         self._stopping = False
+        self._is_restart = False
         self._stop_received_s = float("inf")
         self._failed = 0
+        self._succeeded = 0
+        self._timer_failures = 0
         self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
         self._tracebacks: TracebackFilter | None = None
         self._failure_reported_s = float("-inf")
@@ -111,7 +130,7 @@ class FunctionRunner:
             clock,
             needs_housekeeping=self._needs_housekeeping,
             housekeeping=self._do_housekeeping,
-            report_location=lambda: self._channel.send(CallLocation(self._locate_call())),
+            report_location=self._report_long_call,
             timeout_s=declared.declaration.timeout_s,
             on_timeout=self._report_timeout,
         )
@@ -142,8 +161,9 @@ class FunctionRunner:
         while not (self._stopping or invoker.has_ended):
             now_s = self._clock.monotonic_s()
             timeout_s = 0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s
-            self._receive(timeout_s)
+            self._wait_for_message(timeout_s)
             self._adopt_immediate_streams()
+            self._check_background()
 
             now_s = self._clock.monotonic_s()
             if now_s >= invoker.next_call_s and not self._stopping:
@@ -164,6 +184,37 @@ class FunctionRunner:
                 self.flush()
             self._outbox.send_due()
             self._report_counters_if_due()  # The agent takes a long silence for a call that hangs.
+
+    def _wait_for_message(self, timeout_s: float) -> None:
+        """Receive a message in the main thread, and run the function's tasks until it arrives."""
+        loop = self._invoker.loop
+        if loop is not None and timeout_s >= _LOOP_WAIT_MIN_S and not self._channel.has_buffered_message:
+            self._watcher.watch_tasks(lambda: loop.run_until_readable(self._channel.fileno(), timeout_s), timeout_s)
+            self._receive(0.0)
+        else:
+            self._receive(timeout_s)
+
+    def _check_background(self) -> None:
+        """Report the failures of threads and tasks, and stop for a restart if the function accepts one."""
+        self._report_background()
+        if self._background.problem and self._invoker.declaration.accepts_restarts and not self._once:
+            self._begin_stop(is_restart=True)
+
+    def _report_background(self) -> None:
+        self._background.report(self._channel, self._path, self._clock.monotonic_s())
+
+    def _report_background_before_exit(self) -> None:
+        """Report a failed task without waiting for another call, because it may be why this call has failed."""
+        if self._invoker.loop is not None:
+            self._invoker.loop.collect_failures_older_than(0.0)
+        self._report_background()
+
+    def _begin_stop(self, *, is_restart: bool) -> None:
+        if self._stopping and is_restart:
+            return
+        self._stopping = True
+        self._is_restart = is_restart
+        self._stop_received_s = self._clock.monotonic_s()
 
     def _receive_pending(self) -> None:
         while self._receive(0.0):
@@ -186,11 +237,23 @@ class FunctionRunner:
         if not self._invoker.declaration.continuous:
             return
 
+        self._check_background()
         self._report_counters_if_due()
         if self._clock.monotonic_s() >= self._stop_received_s + _LAST_YIELD_S and self._watcher.is_in_call:
             self._send_everything()
-            self._channel.send(Stopped())
-            os._exit(0)  # The function may wait forever, and a signal would break into its driver.
+            if not self._outbox.held_rows or self._watcher.is_in_call:
+                self._channel.send(Stopped())
+                os._exit(0)  # The function may wait forever, and a signal would break into its driver.
+
+    def _report_long_call(self) -> None:
+        self._channel.send(CallLocation(self._locate_call()))
+
+        declaration = self._invoker.declaration
+        may_wait_long = declaration.continuous or not declaration.timeout_s
+        if may_wait_long and self._watcher.is_in_call:
+            if self._invoker.loop is not None:
+                self._invoker.loop.collect_failures_older_than(_UNRETRIEVED_MAX_S)
+            self._report_background()
 
     def _locate_call(self) -> str:
         return locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
@@ -204,6 +267,7 @@ class FunctionRunner:
 
         self._failed += 1
         self._failing = True
+        self._report_background_before_exit()
         self._report_counters(has_timed_out=True)
         self._channel.send(CallTimeout(place))
         while True:
@@ -259,7 +323,7 @@ class FunctionRunner:
             self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
             return
 
-        self._failing = False
+        self._record_success()
         self._send_copies()
         self._send_batches(iter(batches))
         self._account_for_values(left_out)
@@ -276,12 +340,23 @@ class FunctionRunner:
         try:
             batches = call()
         except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
+            # A new process cannot mend a bad message or an invalid result.
+            if self._invoker.declaration.interval_s and not isinstance(error, RejectError):
+                self._timer_failures += 1
+            if self._invoker.has_ended:
+                self._report_background_before_exit()
             self._report_failure(error)
             return
-        self._failing = False
+
+        self._record_success()
         self._send_copies_if_due()
         self._send_batches(batches)
         self._account_for_values(left_out)
+
+    def _record_success(self) -> None:
+        self._failing = False
+        self._succeeded += 1
+        self._timer_failures = 0
 
     def _adopt_immediate_streams(self) -> None:
         if self._immediate_streams != self._invoker.immediate_streams:
@@ -319,11 +394,18 @@ class FunctionRunner:
         outbox = self._outbox
         outbox.send_due()
         while outbox.held_rows:
-            if self._must_keep_running and not self._stopping:
+            if self._must_keep_running and (self._is_restart or not self._stopping):
                 outbox.drop_excess_if_spool_is_full()
                 if not outbox.is_full:
                     return
-            self._receive(REPORT_INTERVAL_S)
+
+            if _thread.get_ident() == self._main_thread:
+                self._wait_for_message(REPORT_INTERVAL_S)
+            elif self._watcher.is_in_call:
+                self._receive(REPORT_INTERVAL_S)
+            else:
+                return  # The main thread takes over the wait, because only it can run the event loop.
+
             outbox.send_due()
             if outbox.held_rows:
                 self._report_counters()
@@ -347,8 +429,7 @@ class FunctionRunner:
         elif isinstance(message, CallOnce):
             self._invoker.next_call_s = self._clock.monotonic_s()
         elif isinstance(message, Stop):
-            self._stopping = True
-            self._stop_received_s = self._clock.monotonic_s()
+            self._begin_stop(is_restart=message.is_restart)
         return message is not None
 
     def _account_for_values(self, left_out_before: int) -> None:
@@ -385,6 +466,7 @@ class FunctionRunner:
             self._report_counters()
 
     def _report_counters(self, *, has_timed_out: bool = False) -> None:
+        self._report_background()
         invoker = self._invoker
         outbox = self._outbox
         buffered = outbox.held_rows + invoker.buffered_rows
@@ -406,7 +488,7 @@ class FunctionRunner:
         self._channel.send(
             CounterReport(
                 calls,
-                self._failed,
+                self._failed + self._background.count,
                 missed,
                 self._failing,
                 held=buffered if outbox.held_rows else 0,
@@ -420,6 +502,9 @@ class FunctionRunner:
                 calls_with_left_out=self._calls_with_left_out,
                 left_out_reason=invoker.value_warnings.last_reason[:TEXT_CHARACTERS_MAX],
                 new_types={} if self._type_counter is None else self._type_counter.pop_counts(),
+                succeeded=self._succeeded,
+                timer_failures=self._timer_failures,
+                background_error=self._background.problem,
             )
         )
 

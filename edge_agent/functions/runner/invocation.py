@@ -10,7 +10,6 @@ For a `@continuous` generator, a call is the run from one `yield` to the next, a
 from __future__ import annotations
 
 import contextlib
-import itertools
 import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
@@ -20,13 +19,15 @@ from edge_agent.functions.api import CALL_ROWS_MAX, Message
 from edge_agent.functions.ipc_messages import FunctionBatch, RowsCopy, StreamInput, TopicInput
 from edge_agent.functions.loader import DeclaredFunction
 from edge_agent.functions.rows.function_collector import FunctionCollector
+from edge_agent.functions.rows.snapshots import snapshot_row, snapshot_rows
 from edge_agent.functions.rows.value_warnings import ValueWarnings
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
 
 if TYPE_CHECKING:
-    import asyncio
+    from .background_failures import BackgroundFailures
+    from .event_loop import FunctionLoop
 
 __all__ = ["FunctionInvoker"]
 
@@ -38,6 +39,18 @@ _ENDED = object()
 def _is_single_reading(value: object) -> bool:
     """Return True for `(name, value)` and `(ts, name, value)`."""
     return type(value) is tuple and len(value) in (2, 3) and isinstance(value[-2], str)
+
+
+async def _await_result(result: Awaitable[object] | AsyncIterator[object]) -> object:
+    if not isinstance(result, AsyncIterator):
+        return await result
+
+    rows = []
+    async for row in result:
+        rows.append(snapshot_row(row))
+        if len(rows) > CALL_ROWS_MAX:
+            break  # The collector rejects the call.
+    return rows
 
 
 class FunctionInvoker:
@@ -52,6 +65,7 @@ class FunctionInvoker:
         batch_rows: int,
         flush_interval_s: float,
         device: str = "",
+        background: BackgroundFailures | None = None,
     ) -> None:
         self.name = name
         self.declaration = declared.declaration
@@ -75,7 +89,9 @@ class FunctionInvoker:
         self.has_ended = False
         """Whether a continuous function has returned or raised."""
         self._flush_interval_s = flush_interval_s
-        self._loop: asyncio.Runner | None = None
+        self._background = background
+        self.loop: FunctionLoop | None = None
+        """The event loop, from the first call of an async function on."""
         self.around_call: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         """Entered while user code runs. During that time another thread may call `flush`."""
         self.awaited: object = None
@@ -147,8 +163,7 @@ class FunctionInvoker:
             if isinstance(result, (types.CoroutineType, Awaitable, AsyncIterator)):
                 result = self._run_async(result, result)
             if isinstance(result, Iterator):
-                # A generator's body is user code too. One row over the limit lets the collector reject the call.
-                result = list(itertools.islice(result, CALL_ROWS_MAX + 1))
+                result = snapshot_rows(result, CALL_ROWS_MAX)  # A generator's body is user code too.
         return self._collect(result, started_us)
 
     def _resume_and_collect(self) -> Iterator[FunctionBatch]:
@@ -181,7 +196,7 @@ class FunctionInvoker:
             result = next(self._generator, _ENDED)
 
         if isinstance(result, Iterator):
-            return list(itertools.islice(result, CALL_ROWS_MAX + 1))
+            return snapshot_rows(result, CALL_ROWS_MAX)
         return result
 
     def _collect(self, result: object, ts_us: int) -> Iterator[FunctionBatch]:
@@ -230,21 +245,14 @@ class FunctionInvoker:
         elif self.flush_at_s == _NEVER_S:
             self.flush_at_s = self._clock.monotonic_s() + self._flush_interval_s
 
-    def _run_async(self, result: object, awaited: object) -> object:
-        # asyncio costs 2 MB, so it is imported only for async functions.
-        import asyncio
+    def _run_async(self, result: Awaitable[object] | AsyncIterator[object], awaited: object) -> object:
+        if self.loop is None:
+            from .event_loop import FunctionLoop  # asyncio costs 2 MB.
 
-        if self._loop is None:
-            self._loop = asyncio.Runner()
-
-        async def await_result() -> object:
-            if isinstance(result, AsyncIterator):
-                return [row async for row in result]
-            assert isinstance(result, Awaitable), "the caller has checked the type"
-            return await result
+            self.loop = FunctionLoop(self._clock, self._background)
 
         self.awaited = awaited
-        return self._loop.run(await_result())
+        return self.loop.run_call(_await_result(result))
 
     def flush(self) -> Iterator[FunctionBatch]:
         """Yield the buffered rows as one batch per stream."""
@@ -259,6 +267,6 @@ class FunctionInvoker:
         elif isinstance(generator, types.AsyncGeneratorType):
             self._run_async(generator.aclose(), generator)
 
-        if self._loop is not None:
-            self._loop.close()
-            self._loop = None
+        if self.loop is not None:
+            self.loop.close()
+            self.loop = None

@@ -86,6 +86,15 @@ class LongCallWatcher:
         with self._lock:
             pass  # Wait for housekeeping that is in progress.
 
+    def watch_tasks(self, run_tasks: Callable[[], None], planned_s: float) -> None:
+        """Run an event loop between calls. If a task blocks it, the time beyond `planned_s` counts as a call."""
+        self._has_housekeeping = self._needs_housekeeping()
+        self._call_started_s = self._clock.monotonic_s() + planned_s
+        try:
+            run_tasks()
+        finally:
+            self.__exit__()
+
     @property
     def is_in_call(self) -> bool:
         """Whether user code is running."""

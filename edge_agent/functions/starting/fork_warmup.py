@@ -12,6 +12,7 @@ from pathlib import Path
 
 from edge_agent.functions import ipc_messages
 from edge_agent.functions.loader import load_file
+from edge_agent.functions.runner.background_failures import BackgroundFailures
 from edge_agent.functions.runner.child_main import serve
 from edge_agent.functions.runner.function_runner import FunctionRunner
 from edgewater.system.clock import SystemClock
@@ -47,7 +48,7 @@ def warm_up() -> None:
             # Standard error stands in for the output pipe. It is the same file as standard output here.
             socket.send_fds(agent_end, [ipc_messages.encode(load) + stop], [sys.stderr.fileno()])
             channel = ipc_messages.AgentChannel(child_end)
-            serve(channel)
+            serve(channel, BackgroundFailures())
             # Outside `run()`, a call starts no thread, which a process that forks must not have.
             runner = FunctionRunner(channel, load, load_file(file), SystemClock())
             runner.call_on_timer()

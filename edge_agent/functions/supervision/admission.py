@@ -163,9 +163,14 @@ class FunctionAdmission:
             except RejectError as error:
                 return str(error)
 
+        if function.mailbox is not None:
+            self._mailboxes.forget_delivered(function.mailbox)  # A new process has not seen any retained message.
+
         if function.declaration != declaration:
             function.declaration = declaration
             self._open_mailbox(function, declaration.topic, declaration.reads)
+        elif declaration.topic:
+            self._resubscribe(declaration.topic)
         if function.mailbox is not None:
             function.mailbox.immediate = declaration.immediate
         return ""

@@ -59,13 +59,13 @@ class FunctionCounters:
         calls_with_rows: Calls that returned at least one valid row.
         rows: The valid rows that calls returned.
         messages: MQTT messages, or batches of another function, with which the function was called.
-        deaths: Processes that had loaded the file and ended without being asked to, other than for a timeout.
+        deaths: Processes that had loaded the file and ended without being asked to, other than those in `timeouts`.
         last_error: The most recent error with its file and line. It stays when later calls succeed.
         interval_s: The timer's period, or 0 if the function has no timer.
         http: Whether the function is a WSGI app.
         continuous: Whether the function is a `@continuous` generator.
         pause_s: For how long such a generator has not yielded.
-        timeouts: Calls whose process was killed because they exceeded their timeout.
+        timeouts: Processes that were restarted for a timeout, for failed calls, or for a failed thread or task.
         left_out: The invalid values that were dropped.
         calls_with_left_out: Calls from which a value was dropped.
         left_out_reason: Why the last value was dropped.

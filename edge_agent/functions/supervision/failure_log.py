@@ -64,11 +64,11 @@ class FailureLog:
 
     def record_crash(self, function: FunctionProcess, protocol_error: str, status: int | None, now_s: float) -> None:
         """Log that a process has ended without being asked to."""
-        cause = protocol_error or function.exit_reason
+        cause = protocol_error or function.restart_reason or function.exit_reason
         if not cause and status == 1 and function.declaration is not None and function.declaration.continuous:
             cause = function.last_error  # It exits after reporting why its generator has ended.
         cause = cause or self.exits.explain(status)
-        if function.loaded and not function.exit_reason and (status is None or status < 0):
+        if function.loaded and not (function.exit_reason or function.restart_reason) and (status is None or status < 0):
             function.last_kill = cause
             function.last_kill_s = now_s
         function.record_crash(cause)

@@ -3,7 +3,7 @@
 The MQTT network thread adds messages and the main thread removes them. Neither thread ever waits for a function.
 
 Guarantees: delivery is at most once. The queues do not survive the agent, and a message whose call was interrupted is
-lost.
+lost. Each new process gets the retained messages again, except those during which a process of the same code ended.
 
 Limits: each function's queue holds MESSAGES_MAX inputs and QUEUED_BYTES_MAX bytes. Beyond that, the oldest input is
 dropped and counted as missed, as is any message larger than MESSAGE_BYTES_MAX. Repeated retained messages are
@@ -48,6 +48,8 @@ class Mailbox:
         self._bytes = 0
         self._latest_payload_hashes: OrderedDict[str, int] = OrderedDict()
         """The hash of each topic's latest payload. The most recently used topic comes last."""
+        self._fatal_payload_hashes: dict[str, int] = {}
+        """The hash of the payload during whose call a process ended, by topic."""
         self.missed = 0
         self.immediate = False
         """Whether the function reads its stream without waiting for the spool."""
@@ -82,6 +84,17 @@ class Mailbox:
         for topic in self._latest_payload_hashes.keys() - queued:
             del self._latest_payload_hashes[topic]
 
+    def mark_fatal(self, message: TopicInput) -> None:
+        """Refuse the retained copies of a message, which would end one process after another."""
+        self._fatal_payload_hashes[message.topic] = hash(message.payload)
+        if len(self._fatal_payload_hashes) > TRACKED_TOPICS_MAX:
+            oldest_topic = next(iter(self._fatal_payload_hashes))
+            del self._fatal_payload_hashes[oldest_topic]
+
+    def forget_fatal(self) -> None:
+        """Accept the messages that ended a process again, because the function's code has changed."""
+        self._fatal_payload_hashes.clear()
+
     def _trim(self) -> None:
         while len(self._items) > MESSAGES_MAX or self._bytes > QUEUED_BYTES_MAX:
             self._bytes -= _get_input_size(self._items.popleft())
@@ -94,6 +107,11 @@ class Mailbox:
             return
 
         payload_hash = hash(message.payload)
+        if payload_hash == self._fatal_payload_hashes.get(message.topic):
+            if message.retained:
+                return
+            del self._fatal_payload_hashes[message.topic]  # It was published again, so it gets another chance.
+
         previous_hash = self._latest_payload_hashes.pop(message.topic, None)
         self._latest_payload_hashes[message.topic] = payload_hash
         if len(self._latest_payload_hashes) > TRACKED_TOPICS_MAX:
@@ -142,13 +160,23 @@ class MailboxRegistry:
         return topic, reads
 
     def hand_over(self, old_name: str, new_name: str) -> None:
-        """Pass a mailbox to a new version of its function, which has not seen any retained message yet."""
+        """Pass a mailbox to a new version of its function, which may cope with messages that ended the old one."""
         with self._lock:
             for registry in (self._topics, self._streams):
                 if old_name in registry:
                     _, mailbox = registry[old_name]
-                    mailbox.forget_delivered()
+                    mailbox.forget_fatal()
                     registry[new_name] = registry.pop(old_name)
+
+    def forget_delivered(self, mailbox: Mailbox) -> None:
+        """Let `mailbox` accept the retained messages again that an earlier process has received."""
+        with self._lock:
+            mailbox.forget_delivered()
+
+    def mark_fatal(self, mailbox: Mailbox, message: TopicInput) -> None:
+        """Note that a process has ended during its call with `message`."""
+        with self._lock:
+            mailbox.mark_fatal(message)
 
     def put_back(self, mailbox: Mailbox, items: Sequence[TopicInput | StreamInput]) -> None:
         """Return unprocessed messages to the front of `mailbox`."""

@@ -6,7 +6,7 @@ whose call may have started is never delivered again and counts as missed. The p
 Limits: a process holds at most INPUTS_IN_FLIGHT_MAX inputs, and gets no more while the socket's buffer is full. A
 process that violates the protocol (an oversized frame, or more than UNACKED_BATCHES_MAX unacknowledged batches of a
 stream) is killed. The restart backoff doubles from RESTART_MIN_S to RESTART_MAX_S, and is reset after a run of
-HEALTHY_RUN_S.
+HEALTHY_RUN_S. `restart_policy.py` has the rules for a process that lives but keeps failing.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from edgewater.system.backoff import Backoff
 from .deployed_sources import DeployedRun, FunctionCounters
 from .mailbox import Mailbox
 from .output_capture import OutputCapture
+from .restart_policy import TIMEOUT_ADVICE, RestartPolicy
 from .secret_masking import SecretMasker, list_config_secrets
 
 __all__ = ["FunctionProcess", "FunctionSource"]
@@ -126,10 +127,13 @@ class FunctionProcess:
     last_error: str = ""
     timeout_error: str = ""
     """Why the current process was killed, if it was for a timeout."""
+    restart_reason: str = ""
+    """Why the current process is being replaced, if it is for failed calls or for a failed thread or task."""
+    restart_policy: RestartPolicy = field(default_factory=RestartPolicy)
     exit_reason: str = ""
     """Why the current process ends, if it has said so or the agent has killed it."""
     last_kill: str = ""
-    """Why a signal last ended a process unexpectedly. Unlike `last_error`, it stays when the next process works."""
+    """Which signal, thread or task last ended a process. Unlike `last_error`, it stays when the next process works."""
     last_kill_s: float = float("-inf")
     load_error: str = ""
     """Why the most recent attempt to start the function failed, if it did."""
@@ -204,7 +208,9 @@ class FunctionProcess:
         self.run_number += 1
         self.starts += 1
         self.report = _NO_REPORT
-        self.call_place = self.timeout_error = self.exit_reason = ""
+        self.call_place = self.timeout_error = self.exit_reason = self.restart_reason = ""
+        self.restart_policy.record_start()
+        self.kill_at_s = self.stop_by_s
         self.immediate_streams = frozenset()
         self.held_rows = 0
         self.loaded = self.finished = False
@@ -306,7 +312,17 @@ class FunctionProcess:
     @property
     def problem(self) -> str:
         """The function's current problem, or an empty string if it is healthy."""
-        return self.last_error or self.clean_error(self.report.trouble) or self.topic_refused or self.not_run
+        return self._describe_error() or self.clean_error(self.report.trouble) or self.topic_refused or self.not_run
+
+    def _describe_error(self) -> str:
+        needs_restart = self.report.background_error or self.restart_policy.keeps_failing
+        if not needs_restart or self.process is None or self.declaration is None:
+            return self.last_error
+
+        error = self.last_error if self.report.failing else self.clean_error(self.report.background_error)
+        if self.declaration.accepts_restarts or self.declaration.http:
+            return error
+        return f"{error}; {TIMEOUT_ADVICE}"
 
     @property
     def missed_total(self) -> int:
@@ -342,11 +358,20 @@ class FunctionProcess:
                 totals.left_out_reason = self.clean_error(report.left_out_reason)
         if report.calls > self.report.calls:
             self.last_call_s = now_s
+        self.restart_policy.record_report(report, self.report, now_s)
         self.report = report
         self.silent_since_s = now_s
         self.call_place = report.request_place
         self.held_rows = report.held
         self.buffered_rows = report.buffered
+
+    def restart_if_calls_keep_failing(self) -> None:
+        """Ask the process to finish its call, send its rows and exit, if the function accepts that and needs it."""
+        if self.state != "running" or self.restart_reason or self.declaration is None:
+            return
+        if self.restart_policy.keeps_failing and self.declaration.accepts_restarts:
+            self.restart_reason = f"{self.report.timer_failures:,} calls in a row failed: {self.last_error}"
+            self.send(Stop(is_restart=True))
 
     def record_crash(self, reason: str) -> None:
         """Note that the process has ended without being asked to."""
@@ -354,7 +379,7 @@ class FunctionProcess:
         if not self.loaded:
             self.load_error = reason
         elif (totals := self.totals) is not None:
-            if self.timeout_error:
+            if self.timeout_error or self.restart_reason:
                 totals.timeouts += 1
             else:
                 totals.deaths += 1
@@ -396,14 +421,17 @@ class FunctionProcess:
         self.call_deadlines_s[call.id] = call.deadline_s
         self.send(call)
 
-    def reclaim_messages(self) -> tuple[list[TopicInput | StreamInput], int]:
-        """Return the messages that an ended process never started on, and the number that are lost."""
+    def reclaim_messages(self) -> tuple[list[TopicInput | StreamInput], TopicInput | StreamInput | None]:
+        """Return the messages that an ended process never started on, and the one that is lost, if any."""
         # Messages are processed in order, so only the oldest can have been in a call.
-        lost = 0 if self.finished else min(1, len(self.inputs_in_flight))
-        unprocessed = list(self.inputs_in_flight)[lost:]
+        interrupted = None
+        if self.inputs_in_flight and not self.finished:
+            interrupted = self.inputs_in_flight.popleft()
+            self.lost += 1
+
+        unprocessed = list(self.inputs_in_flight)
         self.inputs_in_flight.clear()
-        self.lost += lost
-        return unprocessed, lost
+        return unprocessed, interrupted
 
     def receive(self) -> list[FromFunction]:
         """Return the messages that have arrived. Raise EOFError if the process is gone, DecodeError on a protocol
@@ -483,8 +511,12 @@ class FunctionProcess:
 
     def expect_exit(self, now_s: float) -> None:
         """Limit the time that exit handlers and user threads may take after the process has sent everything."""
-        if self.state == "stopping":
-            self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
+        self.kill_at_s = min(self.kill_at_s, now_s + _EXIT_TIMEOUT_S)
+        if self.state == "running" and not self.restart_reason:
+            self.restart_reason = self.last_kill = self.clean_error(self.report.background_error) or self.last_error
+            self.last_kill_s = now_s
+            if (totals := self.totals) is not None:
+                totals.calls += 1  # Like a timeout, the failure of the thread or task counts as one failed call.
 
     def kill(self) -> None:
         """Kill the process and its process group. The caller records the reason as an error first."""
@@ -512,5 +544,7 @@ class FunctionProcess:
             self.failures = 0
         self.failures += 1
         self.start_at_s = now_s + _RESTART_BACKOFF.after_s(self.failures)
+        if self.restart_reason:
+            self.start_at_s = max(self.start_at_s, now_s + self.restart_policy.record_restart())
         self.state = "stopped" if self.state == "stopping" else "waiting"
         return status

@@ -367,6 +367,7 @@ class FunctionSupervisor:
             lost_before = function.report.lost
             self.losses.add_dropped_rows(message.lost - lost_before, function.name, is_first=not lost_before)
             function.record_report(message, self._clock.monotonic_s())
+            function.restart_if_calls_keep_failing()
         elif isinstance(message, CallLocation):
             function.call_place = message.place
         elif isinstance(message, CallTimeout):
@@ -413,10 +414,13 @@ class FunctionSupervisor:
 
     def _reclaim(self, function: FunctionProcess) -> None:
         """Keep the unprocessed messages of a process that has ended, and count what ended with it."""
-        unprocessed, lost = function.reclaim_messages()
+        unprocessed, interrupted = function.reclaim_messages()
         if function.mailbox is not None:
             self._mailboxes.put_back(function.mailbox, unprocessed)
-        self.losses.add_messages(lost, function.name, "its process ended during the call")
+            if isinstance(interrupted, TopicInput):
+                self._mailboxes.mark_fatal(function.mailbox, interrupted)
+        if interrupted is not None:
+            self.losses.add_messages(1, function.name, "its process ended during the call")
         self.losses.add_rows(function.buffered_rows, function.name, "its process ended (this is a lower bound)")
         function.buffered_rows = function.held_rows = 0
 

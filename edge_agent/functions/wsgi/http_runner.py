@@ -17,6 +17,7 @@ from edge_agent.functions.ipc_messages import (
     Stop,
     Stopped,
 )
+from edge_agent.functions.runner.background_failures import BackgroundFailures
 from edge_agent.functions.runner.call_location import locate_thread
 from edge_agent.functions.tracebacks import TracebackFilter
 from edge_agent.functions.user_errors import format_user_error
@@ -33,12 +34,15 @@ _REPORT_INTERVAL_S = 1.0
 class HttpRunner:
     """Serves the WSGI app of one function file, both over HTTP and to gateway calls."""
 
-    def __init__(self, channel: AgentChannel, path: str, app: object) -> None:
+    def __init__(
+        self, channel: AgentChannel, path: str, app: object, background: BackgroundFailures | None = None
+    ) -> None:
         """Raise RejectError if `app` is not a WSGI app or waitress is not installed."""
         require_waitress()
         self._app = check_app(app, path)
         self._path = path
         self._channel = channel
+        self._background = background or BackgroundFailures()
         self._service: WsgiService | None = None
         self._calls: queue.Queue[Call] = queue.Queue()
         self._lock = threading.Lock()
@@ -121,6 +125,7 @@ class HttpRunner:
             failures, self._pending_failures = self._pending_failures, []
         for failure in failures:
             self._channel.send(failure)
+        self._background.report(self._channel, self._path, time.monotonic())
 
         counts = self._service.counts
         request_s, thread = self._service.find_slowest_request()
@@ -134,6 +139,7 @@ class HttpRunner:
                 refused=counts.errors_4xx,
                 request_s=request_s,
                 request_place=place,
+                background_error=self._background.problem,
             )
         )
 

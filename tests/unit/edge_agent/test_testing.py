@@ -297,6 +297,8 @@ class TestSources:
 class AgentOfOneProcess:
     """A fake channel for a runner. It delivers messages, acknowledges batches and advances the clock."""
 
+    has_buffered_message = True  # There is no socket for an event loop to wait on.
+
     def __init__(self, clock: ManualClock, things: list[Any], end_s: float) -> None:
         self.clock, self.things, self.end_s = clock, things, end_s
         self.sent: list[Any] = []

@@ -145,7 +145,9 @@ class TestRunner:
         found.run()
         assert calls == pytest.approx([0.0, 1.0, 2.0, 3.0, 4.0])
         assert [message.rows for message in channel.of(frames.FunctionBatch)] == [1] * 5
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(5, 0, 0, calls_with_rows=5, rows=5)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(
+            5, 0, 0, calls_with_rows=5, rows=5, succeeded=5
+        )
 
     def test_calls_within_the_flush_interval_share_a_batch(self) -> None:
         found, channel = runner(lambda: {"level": 1.0}, answering(1.0), interval_s=0.01)
@@ -166,7 +168,7 @@ class TestRunner:
 
         found, channel = runner(slow, answering(7.9))
         found.run()
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 0, 6)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 0, 6, succeeded=2)
 
     def test_eight_unacknowledged_batches_block_further_calls(self) -> None:
         calls = []
@@ -196,7 +198,9 @@ class TestRunner:
         assert failed.text == "ValueError: no sensor"
         assert Path(__file__).name in failed.place
         assert not failed.loading
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 1, 0, calls_with_rows=1, rows=1)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(
+            2, 1, 0, calls_with_rows=1, rows=1, succeeded=1
+        )
         assert len(channel.of(frames.FunctionBatch)) == 1
 
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
@@ -208,7 +212,7 @@ class TestRunner:
         found, channel = runner(leaving, answering(1.5))
         found.run()
         assert channel.of(frames.FunctionFailure)[0].text.startswith(type(error).__name__)
-        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 2, 0, failing=True)
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(2, 2, 0, failing=True, timer_failures=2)
 
     def test_exception_with_a_broken_str_is_reported_by_its_class_name(self) -> None:
 

@@ -1,0 +1,55 @@
+"""Decide when a function that keeps failing gets a new process.
+
+A restart loses variables and can drop a relay, so only functions with `timeout=` or `@continuous` get one.
+
+The backoff doubles up to BACKOFF_MAX_S, and only a successful call resets it. After failed calls, it is the time for
+which the next process may fail. The calls go on meanwhile, so a function that recovers by itself loses no rows to it.
+After a failed thread or task, it is the pause before the next process, because further calls would return old values.
+"""
+
+from __future__ import annotations
+
+from edge_agent.functions.ipc_messages import CounterReport
+from edgewater.system.backoff import Backoff
+
+__all__ = ["BACKOFF_MAX_S", "FAILING_MIN_S", "TIMEOUT_ADVICE", "RestartPolicy"]
+
+FAILED_CALLS_MIN = 3
+FAILING_MIN_S = 30.0
+BACKOFF_MAX_S = 300.0
+TIMEOUT_ADVICE = "add timeout= to its decorator, and the agent will restart it"
+
+_FAILING_BACKOFF = Backoff(FAILING_MIN_S, BACKOFF_MAX_S)
+_PAUSE_BACKOFF = Backoff(0.2, BACKOFF_MAX_S)
+
+
+class RestartPolicy:
+    """The failures of one function since its last successful call, across its processes."""
+
+    def __init__(self) -> None:
+        self._restarts = 0
+        self._failing_since_s = float("inf")
+        self.keeps_failing = False
+        """Whether the timer calls of the current process have failed for long enough to replace it."""
+
+    def record_start(self) -> None:
+        """Note that a new process begins."""
+        self._failing_since_s = float("inf")
+        self.keeps_failing = False
+
+    def record_report(self, report: CounterReport, previous: CounterReport, now_s: float) -> None:
+        """Take in the calls that a process has made between two of its reports."""
+        failures_before = previous.timer_failures
+        if report.succeeded > previous.succeeded:
+            self._restarts = failures_before = 0
+            self.record_start()
+
+        if report.timer_failures > failures_before:
+            self._failing_since_s = min(self._failing_since_s, now_s)
+            is_overdue = now_s - self._failing_since_s >= _FAILING_BACKOFF.after_s(self._restarts + 1)
+            self.keeps_failing = is_overdue and report.timer_failures >= FAILED_CALLS_MIN
+
+    def record_restart(self) -> float:
+        """Note that a process has ended for its failures, and return the least pause before the next one."""
+        self._restarts += 1
+        return 0.0 if self.keeps_failing else _PAUSE_BACKOFF.after_s(self._restarts)
