@@ -123,7 +123,9 @@ class CallDispatcher:
             self._seen_ids.discard(heapq.heappop(self._id_expiry_heap)[1])
         if isinstance(message, Probe):
             names = [name for name, function in targets.items() if function.at_once]
-            self._send_to_gateway(message.gateway, Offer(message.asked_s, self._session, now_s, self._weight, names))
+            runs = [targets[name].process for name in names]
+            offer = Offer(message.asked_s, self._session, now_s, self._weight, names, runs)
+            self._send_to_gateway(message.gateway, offer)
         # Calls for another session are ignored without a reply, because a clone of this device may be running them.
         elif isinstance(message, Call) and message.session == self._session and message.id not in self._seen_ids:
             self._seen_ids.add(message.id)

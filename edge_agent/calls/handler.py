@@ -94,7 +94,9 @@ class CallHandler:
             else:
                 capacity = 1
             send = functools.partial(self._send_call, function)
-            targets[function.name] = CallTarget(function.process.pid, capacity, send)
+            # A pid can be used again, and `run_number` starts again at a reload.
+            started_at_us = round(function.started_at_s * 1e6)
+            targets[function.name] = CallTarget(started_at_us, capacity, send)
         return targets
 
     def _send_call(self, function: FunctionProcess, call: Call) -> None:

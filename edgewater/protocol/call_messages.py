@@ -70,13 +70,22 @@ class Probe(msgspec.Struct, array_like=True, tag="probe", frozen=True):
 
 
 class Offer(msgspec.Struct, array_like=True, tag="offer", frozen=True):
-    """The functions that a device currently serves. `session` changes whenever its agent restarts."""
+    """The functions that a device currently serves. `session` changes whenever its agent restarts.
+
+    `runs` has a number for each function, which changes with its process. Earlier releases neither send nor read it.
+    """
 
     asked_s: float
     session: _Id
     clock_s: float
     weight: Annotated[float, msgspec.Meta(ge=0, le=1000)]
     functions: Annotated[list[Annotated[str, msgspec.Meta(max_length=128)]], msgspec.Meta(max_length=128)]
+    runs: Annotated[list[int], msgspec.Meta(max_length=128)] = []
+
+    def get_run(self, function: str) -> str:
+        """Return an id that changes when `function` restarts. With an older agent, only when the agent restarts."""
+        runs = dict(zip(self.functions, self.runs, strict=False))
+        return f"{self.session}-{runs.get(function, 0):x}"
 
 
 class Call(msgspec.Struct, array_like=True, tag="call", frozen=True):

@@ -4,6 +4,7 @@
     /d/DEVICE/f/NAME/...    call it on one device
     /site/SITE/f/NAME/...   call it on any device of a site
     /calls/ID               list the caller's own calls with that trace id
+    /runs/DEVICE/NAME       identify the function's current process, as the header Edgewater-Run of a call does
 
 Limits: `calls_max` concurrent calls, and a history of HISTORY_MAX finished calls. The size limits of headers and bodies
 are in `edgewater/protocol/call_messages.py`.
@@ -47,6 +48,8 @@ __all__ = ["GatewayApp"]
 HISTORY_MAX = 10_000
 _Message = dict[str, Any]
 _ROUTE = re.compile(r"((?:/d/([^/]+)|/site/([^/]+))?/f/([^/]+))(/.*)?")
+_RUN_ROUTE = re.compile(r"/runs/([^/]+)/([^/]+)")
+_ALARM = re.compile(r"([0-9]{1,15}) (start|repeat|end) (\S+)")
 _TRACEPARENT = re.compile(r"00-(?!0{32})([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
 _GATEWAY_HEADERS = re.compile(r"(?i)expect|content-length|date|edgewater-.*")
 """Headers that the gateway handles or sets itself."""
@@ -83,12 +86,18 @@ class GatewayApp:
         trace = traceparent[1] if traceparent else secrets.token_hex(16)
         caller = (scope["state"]["certificate"] or "") if self._certificates else LOCAL
         route: list[tuple[str, str, float]] = []
+        request = None
         self._in_flight += 1
         try:
             self._check_request(headers)
             if scope["path"].startswith("/calls/"):
                 key = scope["path"].removeprefix("/calls/"), caller
                 reply = json_reply("", [call for call in self.finished_calls if (call["id"], call["caller"]) == key])
+            elif match := _RUN_ROUTE.fullmatch(scope["path"]):
+                device, function = match.groups()
+                rule = _require_rule(self.rules, caller, function, device)
+                request = CallRequest(Call(function), rule, started_s + rule.timeout_s, device)
+                reply = await self._router.read_run(request)
             else:
                 request = _parse_request(scope, headers, caller, self.rules)
                 route = request.route
@@ -109,6 +118,7 @@ class GatewayApp:
                     "id": trace,
                     "at": time.time(),
                     "caller": caller,
+                    "alarm": _parse_alarm(headers),
                     "request": f"{scope['method']} {scope['path']}"[:120],
                     "outcome": reply.outcome,
                     "status": reply.status,
@@ -118,6 +128,8 @@ class GatewayApp:
             )
         device = next((name for name, outcome, _ in reversed(route) if outcome.startswith(reply.outcome)), "")
         head = _build_response_headers(reply, scope["method"], trace, device)
+        if request is not None and request.device and request.run:
+            head.append((b"Edgewater-Run", request.run.encode()))
         await send({"type": "http.response.start", "status": reply.status, "headers": head})
         await send({"type": "http.response.body", "body": b"" if reply.status in (204, 304) else reply.body})
 
@@ -159,16 +171,30 @@ class GatewayApp:
         request.call = replace(request.call, id=trace, body=bytes(body))
 
 
+def _parse_alarm(headers: list[tuple[str, str]]) -> dict[str, Any] | None:
+    """Return the alarm that the caller names as the reason for its call, if it names one."""
+    match = _ALARM.fullmatch(combine_headers(headers).get("edgewater-alarm", ""))
+    if match is None:
+        return None
+    return {"number": int(match[1]), "event": match[2], "rule": unquote(match[3])[:100]}
+
+
+def _require_rule(rules: list[CallRule], caller: str, function: str, device: str) -> CallRule:
+    """Return the rule that allows the call. Raise an error if there is none, or if a name is invalid."""
+    check_function(function.removeprefix("@") if device and check_device(device) else function)
+    rule = find_call_rule(rules, caller, function, device)
+    if rule is None:
+        raise _RequestRejectedError(403, f"{format_no_call_rule(caller)} call {function}{device and f' on {device}'}")
+    return rule
+
+
 def _parse_request(scope: _Message, headers: list[tuple[str, str]], caller: str, rules: list[CallRule]) -> CallRequest:
     """Build a call request from the path and the headers. Raise an error if it is invalid or no rule allows it."""
     match = _ROUTE.fullmatch(scope["raw_path"].decode("latin-1"))
     if match is None:
         raise _RequestRejectedError(404, "call /f/NAME/, /d/DEVICE/f/NAME/ or /site/SITE/f/NAME/")
     device, site, function = (unquote(match[number] or "") for number in (2, 3, 4))
-    check_function(function.removeprefix("@") if device and check_device(device) else function)
-    rule = find_call_rule(rules, caller, function, device)
-    if rule is None:
-        raise _RequestRejectedError(403, f"{format_no_call_rule(caller)} call {function}{device and f' on {device}'}")
+    rule = _require_rule(rules, caller, function, device)
     combined = combine_headers(headers)
     query = scope["query_string"].decode("latin-1")
     try:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from edgewater.protocol.call_messages import Call, Offer, Reply, error_reply
+from edgewater.protocol.call_messages import Call, Offer, Reply, error_reply, json_reply
 from edgewater.protocol.load_balancing import Balancer, Endpoint, create_call_balancer
 
 from .call_rules import CallRule, matches_any_pattern
@@ -31,13 +31,15 @@ DISCOVERY_MAX_S = 30.0
 _REFRESH_S = 2.0
 _OFFERS_A_SECOND = 100
 _GATHER_S = 0.05
+_NOT_CONNECTED = error_reply("", "refused", 503, "the gateway is not connected to any MQTT broker")
 
 
 @dataclass(slots=True)
 class CallRequest:
     """A call for one `device`, for any device of a `site`, or for any device at all.
 
-    Each attempt is appended to `route` as a tuple of device, outcome and duration in milliseconds.
+    Each attempt is appended to `route` as a tuple of device, outcome and duration in milliseconds. `run` identifies
+    the process to which the call was last sent.
     """
 
     call: Call
@@ -47,6 +49,7 @@ class CallRequest:
     site: str = ""
     key: str = ""
     route: list[tuple[str, str, float]] = field(default_factory=list)
+    run: str = ""
 
     def get_discovery_deadline(self, now_s: float) -> float:
         """Return the time until which to wait for a probe response when there is no other device to try.
@@ -89,7 +92,7 @@ class CallRouter:
         """Return the function's reply, or an error reply that explains why there is none."""
         function = request.call.function
         if not self._devices.connected:
-            return error_reply("", "refused", 503, "the gateway is not connected to any MQTT broker")
+            return _NOT_CONNECTED
         pool = self.pools[function] = self.pools.pop(function) if function in self.pools else DevicePool()
         if len(self.pools) > FUNCTIONS_MAX:
             del self.pools[next(iter(self.pools))]
@@ -120,6 +123,22 @@ class CallRouter:
                     break
         # Report that the call did not run only if that is true of every attempt.
         return executed_reply or reply
+
+    async def read_run(self, request: CallRequest) -> Reply:
+        """Reply with the id of the function's current process on `request.device`, without calling the function."""
+        if not self._devices.connected:
+            return _NOT_CONNECTED
+
+        started_s = time.monotonic()
+        until_s = request.get_discovery_deadline(started_s)
+        received = await self._devices.get_fresh_offer(request.device, until_s)
+        if received is None:
+            return _refuse_as_offline(request.device, until_s - started_s)
+        if request.call.function not in received.offer.functions:
+            return _refuse_as_not_served(request.device, request.call.function, received.offer)
+
+        request.run = received.offer.get_run(request.call.function)
+        return json_reply("", {"run": request.run})
 
     async def _discover_devices(self, pool: DevicePool, request: CallRequest) -> None:
         """Refresh the pool periodically, and wait for offers if it has no eligible device."""
@@ -180,15 +199,11 @@ class CallRouter:
         if received is None:
             if not request.device:
                 breaker.start_cool_down(device, time.monotonic())
-            reason = (
-                f"{device} did not respond in {until_s - started_s:.1f} s: it is offline, or its setting calls is off"
-            )
-            return error_reply("", "refused", 503, reason)
+            return _refuse_as_offline(device, until_s - started_s)
         if request.call.function not in received.offer.functions:
-            names = ", ".join(name for name in received.offer.functions if not name.startswith("@")) or "nothing"
-            return error_reply(
-                "", "refused", 503, f"{device} does not run {request.call.function} now; it serves {names}"
-            )
+            return _refuse_as_not_served(device, request.call.function, received.offer)
+
+        request.run = received.offer.get_run(request.call.function)
         with self._devices.send_call(device, received, request.call, request.deadline_s) as reply:
             while not reply.done() and (remaining_s := request.deadline_s - time.monotonic()) > 0:
                 await asyncio.wait(
@@ -208,3 +223,13 @@ class CallRouter:
             return reply.result()
         reason = f"{device} was sent the call, but did not respond in {now_s - started_s:.1f} s; the call may have run"
         return error_reply("", "unknown", 504, reason)
+
+
+def _refuse_as_offline(device: str, waited_s: float) -> Reply:
+    reason = f"{device} did not respond in {waited_s:.1f} s: it is offline, or its setting calls is off"
+    return error_reply("", "refused", 503, reason)
+
+
+def _refuse_as_not_served(device: str, function: str, offer: Offer) -> Reply:
+    names = ", ".join(name for name in offer.functions if not name.startswith("@")) or "nothing"
+    return error_reply("", "refused", 503, f"{device} does not run {function} now; it serves {names}")

@@ -535,6 +535,7 @@ declare namespace Api {
     at: number;
     request: string;
     caller: string;
+    alarm?: { number: number; rule: string; event: "start" | "repeat" | "end" } | null;
     route: [device: string, outcome: string][];
     outcome: "done" | "refused" | "too-late" | "unknown";
     status: number;

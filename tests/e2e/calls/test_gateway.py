@@ -111,6 +111,8 @@ def test_gateway_passes_flask_responses_through_unchanged_on_every_route(up) -> 
         ("/f/nothing", {"Edgewater-Timeout": "0.3"}, 503, "no device that serves nothing"),
         ("/d/away/f/valve", {"Edgewater-Timeout": "0.3"}, 503, "away did not respond"),
         ("/d/boiler-7/f/nothing", {}, 503, "it serves calculator, echo"),
+        ("/runs/boiler-7/nothing", {}, 503, "it serves calculator, echo"),
+        ("/runs/%2B/valve", {}, 400, "is not allowed"),
         ("/site/moon/f/valve", {}, 404, "no device belongs to site"),
         ("/f/valve", {"Edgewater-Timeout": "nan"}, 400, "timeout_s of 10"),
         ("/f/valve", {"Sec-Fetch-Site": "cross-site"}, 403, "web pages"),
@@ -162,11 +164,12 @@ def test_followed_logs_repeat_no_line_and_logs_and_support_bundle_hide_secrets(u
 @pytest.mark.extended
 def test_console_lists_calls_with_their_device_and_escapes_the_path(up, tmp_path) -> None:
     requires("chromium")
-    ask(up.port, "/f/calculator/%3Cb%3Ebold")
+    ask(up.port, "/f/calculator/%3Cb%3Ebold", headers={"Edgewater-Alarm": "7 end %3Ci%3Efrost"})
     with Browser(tmp_path) as browser:
         for width in (1440, 390):
             browser.open(f"http://127.0.0.1:{up.part('console')['port']}/calls.html", width=width, height=900)
-            browser.until("/<b>bold.*boiler-7/.test(document.querySelector('#list tbody tr')?.textContent)")
+            row = "document.querySelector('#list tbody tr')?.textContent"
+            browser.until(f"/<b>bold.*Alarm 7 .<i>frost. ended.*boiler-7/.test({row})")
             assert browser.value("document.documentElement.scrollWidth") <= width
             assert browser.errors == []
 

@@ -13,11 +13,16 @@ import { deviceLink, joinWith, mark, moment, safeText, soft } from "../shared/te
 /** @import { Column } from "../shared/table.js" */
 
 const OUTCOMES = { done: "done", refused: "refused, not run", "too-late": "too late, not run", unknown: "unknown" };
+const ALARM_EVENTS = { start: "started", repeat: "still open, call repeated", end: "ended" };
 
 /** @param {Api.Call} call */
-function requestCell({ outcome, status, request }) {
+function requestCell({ outcome, status, request, alarm }) {
   const hasFailed = outcome !== "done" || status >= 500;
-  return html`<span class="line">${hasFailed && mark("warn")}${safeText(request)}</span>`;
+  const cause = alarm && `Alarm ${alarm.number} (${alarm.rule}) ${ALARM_EVENTS[alarm.event]}`;
+  return html`
+    <span class="line">${hasFailed && mark("warn")}${safeText(request)}</span>
+    ${cause && html`<div>${soft(safeText(cause))}</div>`}
+  `;
 }
 
 /** @param {Api.Call} call */

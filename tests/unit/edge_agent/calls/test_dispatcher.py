@@ -202,3 +202,22 @@ def test_retries_stay_within_the_budget_and_the_rules_devices():
     devices.outcomes(100, safe=True, devices=("a", "b"))
     assert 120 <= len(devices.called) <= 130
     assert {*devices.called} == {"a", "b"}
+
+
+def test_run_changes_with_the_process_of_its_own_function_and_with_the_agent() -> None:
+    offers = []
+    for processes in ([(1, 2), (1, 3)], [(1, 3)]):
+        dispatcher = CallDispatcher("pump", 1, lambda _, payload: offers.append(call_messages.decode(payload)))
+        for valve, meter in processes:
+            dispatcher.enqueue_message("edgewater/call/pump", call_messages.encode(call_messages.Probe("a", 0)))
+            dispatcher.dispatch({"valve": CallTarget(valve, 1, print), "meter": CallTarget(meter, 1, print)})
+
+    first, second, third = (offer.get_run("valve") for offer in offers)
+    assert first == second != third
+    assert len({offer.get_run("meter") for offer in offers}) == 3
+
+
+def test_offer_of_an_earlier_release_has_a_run_for_each_session() -> None:
+    payloads = [call_messages.encode(["offer", 0.0, session, 0.0, 1.0, ["valve"]]) for session in "aab"]
+    first, second, third = (call_messages.decode(payload).get_run("valve") for payload in payloads)
+    assert first == second != third
