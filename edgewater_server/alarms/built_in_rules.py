@@ -1,4 +1,4 @@
-"""Evaluate the built-in rules, which are about Edgewater itself: outages, failing receivers and deployments."""
+"""Evaluate the built-in rules, which are about Edgewater itself: outages, receivers, calls and deployments."""
 
 from __future__ import annotations
 
@@ -67,6 +67,17 @@ class BuiltInEvaluator:
             to = choose_substitutes(rules, name)
             text = f"A call of {name} failed within the last hour: {reason}"
             yield from raise_after(f"Edgewater cannot call {name}", now, timedelta(0), to, text)
+
+        # A restart is noticed here, so that its alarm is raised before a repeated call can end it.
+        self._calls.restarts.collect_checks()
+        for restart in self._calls.restarts.list_restarts(rules):
+            device, function = restart.target
+            name = f"Edgewater saw {function} restart on {device}"
+            if (name, "", "", "") in tracker.closed and not restart.will_repeat:
+                self._calls.restarts.dismiss(restart.target)
+            else:
+                to = {other for receiver in restart.receivers for other in choose_substitutes(rules, receiver)}
+                yield from raise_after(name, now, timedelta(0), to, restart.text)
 
         for name, text in _describe_deployment_problems(document, tracker).items():
             to = list_operators(rules, alarms)

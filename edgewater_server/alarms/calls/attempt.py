@@ -1,4 +1,4 @@
-"""Make one attempt at a call, through the stack's gateway.
+"""Make one attempt at a call, or ask for a function's current run, through the stack's gateway.
 
 Guarantees: the result is "refused" only if the function has certainly not run. The function does not start after the
 call has expired, because the gateway passes the remaining time on to the device.
@@ -19,15 +19,28 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from edgewater_server.alarms.definition.config_types import sanitize_field
 from edgewater_server.gateway.client import create_connection, find_gateway_url
 
-__all__ = ["TIME_LEFT_S_MIN", "CallAttempt", "CallResult", "connect_to_gateway", "send_call"]
+__all__ = [
+    "TIME_LEFT_S_MIN",
+    "CallAttempt",
+    "CallResult",
+    "RunCheck",
+    "RunResult",
+    "connect_to_gateway",
+    "read_run",
+    "send_call",
+    "start_call_thread",
+    "start_check_thread",
+]
 
 TIME_LEFT_S_MIN = 1.0
 """No attempt starts with less time left. The response would be too late, and the outcome therefore unknown."""
 _GATEWAY_TIMEOUT_S = 15.0
 """How long the gateway may take to start, and to respond after a call's deadline."""
 _DETAIL_CHARACTERS_MAX = 1000
+_INTERNAL_ERROR = "an internal error; see the log of the alarm service"
 _CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 
 
@@ -39,6 +52,8 @@ class CallResult(NamedTuple):
     status: int = 0
     is_temporary: bool = False
     """True if another attempt may have a better outcome."""
+    run: str = ""
+    """Identifies the process to which the call was sent. A gateway of an earlier release does not say."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -51,6 +66,8 @@ class CallAttempt:
     timeout_s: float
     expires_s: float
     """The monotonic time at which the call expires."""
+    alarm: str = ""
+    """The header Edgewater-Alarm, from which the console learns the reason for the call."""
     trace: str = field(default_factory=lambda: secrets.token_hex(16))
     result: CallResult | None = None
     finished: threading.Event = field(default_factory=threading.Event)
@@ -59,6 +76,49 @@ class CallAttempt:
         """Report the result. Any thread may call this."""
         self.result = result
         self.finished.set()
+
+
+class RunResult(NamedTuple):
+    """The id of a function's current process, or the reason why it is unknown."""
+
+    run: str = ""
+    error: str = ""
+
+
+@dataclass(slots=True, kw_only=True)
+class RunCheck:
+    """A request for a function's current run. Whoever sends it must set `result`."""
+
+    path: str
+    identity: Path | None
+    timeout_s: float
+    result: RunResult | None = None
+
+
+def start_call_thread(directory: Path, clock: Clock, attempt: CallAttempt) -> None:
+    """Run `send_call()` in the background."""
+
+    def run() -> None:
+        result = CallResult("unknown", _INTERNAL_ERROR)
+        try:
+            result = send_call(directory, attempt, clock)
+        finally:
+            attempt.finish(result)
+
+    threading.Thread(target=run, name="call", daemon=True).start()
+
+
+def start_check_thread(directory: Path, check: RunCheck) -> None:
+    """Run `read_run()` in the background."""
+
+    def run() -> None:
+        result = RunResult(error=_INTERNAL_ERROR)
+        try:
+            result = read_run(directory, check)
+        finally:
+            check.result = result
+
+    threading.Thread(target=run, name="run-check", daemon=True).start()
 
 
 def connect_to_gateway(directory: Path, identity: Path | None) -> tuple[str, http.client.HTTPConnection]:
@@ -95,6 +155,7 @@ def send_call(directory: Path, attempt: CallAttempt, clock: Clock) -> CallResult
         timeout_s = min(attempt.timeout_s, left_s)
         headers = {
             "Content-Type": "application/json",
+            "Edgewater-Alarm": attempt.alarm,
             "Edgewater-Timeout": str(timeout_s),
             "traceparent": f"00-{attempt.trace}-{secrets.token_hex(8)}-01",
         }
@@ -111,17 +172,38 @@ def send_call(directory: Path, attempt: CallAttempt, clock: Clock) -> CallResult
     return result
 
 
+def read_run(directory: Path, check: RunCheck) -> RunResult:
+    """Ask the gateway of the stack in `directory` for a function's current run. The function is not called."""
+    try:
+        _, connection = connect_to_gateway(directory, check.identity)
+        with contextlib.closing(connection):
+            connection.request("GET", check.path)
+            connection.sock.settimeout(check.timeout_s + _GATEWAY_TIMEOUT_S)
+            result = _read_result(connection.getresponse())
+    except EdgewaterError as error:
+        return RunResult(error=str(error))
+    except _CONNECTION_ERRORS as error:
+        return RunResult(error=f"the connection to the gateway was lost: {error}")
+
+    if result.run:
+        return RunResult(result.run)
+    if result.status == 404:
+        return RunResult(error="the HTTP gateway is of an earlier release; upgrade it")
+    return RunResult(error=sanitize_field(result.detail) or f"the gateway responded with status {result.status}")
+
+
 def _read_result(response: http.client.HTTPResponse) -> CallResult:
     outcome = response.getheader("Edgewater-Outcome")
+    run = response.getheader("Edgewater-Run", "")
     status = response.status
     text = response.read().decode(errors="replace").strip()
     if outcome == "done":
         outcome = "done" if 200 <= status < 300 else "failed"
-        return CallResult(outcome, text[:_DETAIL_CHARACTERS_MAX], status, is_temporary=status >= 500)
+        return CallResult(outcome, text[:_DETAIL_CHARACTERS_MAX], status, is_temporary=status >= 500, run=run)
 
     with contextlib.suppress(ValueError, LookupError, TypeError):  # Any other body is shown as it is.
         text = str(json.loads(text)["error"])
     if outcome in ("refused", "too-late"):
         is_temporary = response.getheader("Retry-After") is not None
         return CallResult("refused", text[:_DETAIL_CHARACTERS_MAX], status, is_temporary)
-    return CallResult("unknown", text[:_DETAIL_CHARACTERS_MAX], status, is_temporary=True)
+    return CallResult("unknown", text[:_DETAIL_CHARACTERS_MAX], status, is_temporary=True, run=run)

@@ -2,42 +2,48 @@
 
 Guarantees: before each attempt, the call is stored with the outcome "unknown". So the table is true after a crash at
 any point, and a call that may have run is repeated only if its `[[calls]]` rule is `safe`. The calls for one device and
-function are made one at a time, and only the newest of those that wait.
+function are made one at a time, and only the newest of those that wait. A finished call is repeated only after a
+restart of its function, and only if its receiver asks for that.
 
 Limits: ATTEMPTS_MAX attempts run at once.
 """
 
 from __future__ import annotations
 
-import json
 import logging
-import threading
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.names import get_gateway
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
-from edgewater_server.alarms.receivers.payloads import fill_json_template
+from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.table import CALLS
 from edgewater_server.alarms.thresholds.values import read_latest_times
 from edgewater_server.alarms.tracker import AlarmRecord
-from edgewater_server.gateway.call_rules import CallRule
 from lake.internal_snapshot import InternalSnapshot
 
-from .attempt import TIME_LEFT_S_MIN, CallAttempt, CallResult, send_call
-from .receiver import ARGUMENT_FIELDS, CallReceiver
-from .table import CallRecord, CallTarget, build_call_rows, load_relevant_calls
+from .attempt import TIME_LEFT_S_MIN, CallAttempt, RunCheck, start_call_thread, start_check_thread
+from .records import (
+    build_end,
+    build_start,
+    describe_call,
+    find_rule,
+    format_alarm_header,
+    get_receiver,
+    is_stale,
+    may_repeat,
+)
+from .restarts import RestartWatch
+from .table import STALE, CallRecord, CallTarget, build_call_rows, load_relevant_calls
 
 __all__ = ["CallQueue"]
 
@@ -49,7 +55,6 @@ FAILURE_PERIOD = timedelta(hours=1)
 _BACKOFF = Backoff(1.0, 10.0)
 _FAILURES = ("failed", "unknown", "refused", "expired")
 _IN_PROGRESS = "no response so far"
-_STALE = "the latest reading is too old"
 
 
 @dataclass(slots=True)
@@ -75,27 +80,24 @@ class CallQueue:
     """The calls of one lake. It is not thread-safe.
 
     After `load()`, the caller repeats `update()`, stores `take_changes()`, and only then calls `start_attempts()`.
-    `start` replaces the thread that sends an attempt to the gateway of the stack in `directory`.
+    `start` and `start_check` replace the threads that send requests to the gateway of the stack in `directory`.
     """
 
-    def __init__(self, directory: Path, clock: Clock, start: Callable[[CallAttempt], None] | None = None) -> None:
-        self._directory = directory
+    def __init__(
+        self,
+        directory: Path,
+        clock: Clock,
+        start: Callable[[CallAttempt], None] | None = None,
+        start_check: Callable[[RunCheck], None] | None = None,
+    ) -> None:
         self._clock = clock
-        self._start = start or self._start_thread
+        self._start = start or partial(start_call_thread, directory, clock)
+        self._changed: set[CallRecord] = set()
+        self.restarts = RestartWatch(clock, start_check or partial(start_check_thread, directory), self._changed.add)
         self._pending: dict[int, _PendingCall] = {}
         self._attempts: dict[str, _TrackedAttempt] = {}
         """This process's attempts, by trace id."""
         self._blocked_until_s: dict[CallTarget, float] = {}
-
-    def _start_thread(self, attempt: CallAttempt) -> None:
-        def run() -> None:
-            result = CallResult("unknown", "an internal error; see the log of the alarm service")
-            try:
-                result = send_call(self._directory, attempt, self._clock)
-            finally:
-                attempt.finish(result)
-
-        threading.Thread(target=run, name="call", daemon=True).start()
 
     def load(
         self, snapshot: InternalSnapshot, rules: AlarmConfig, open_alarms: Iterable[AlarmRecord], now: datetime
@@ -107,17 +109,17 @@ class CallQueue:
         starts = [record for record in starts if record.alarm in open_numbers]
 
         self._last_number = records[-1].call if records else 0
-        self._changed: set[CallRecord] = set()
+        self._changed.clear()
         self._failures: dict[CallTarget, CallRecord] = {}
         self._started_targets: set[CallTarget] = set()
         """The targets on which a start call may have run since the last successful end call."""
-        self._open_alarms = Counter(record.target for record in starts)
+        self.restarts.load(starts)
         self._starts = defaultdict[int, list[CallRecord]](list)
         """The start calls of the open alarms, by alarm number."""
         for record in starts:
             self._starts[record.alarm].append(record)
 
-        self._pending = {item.call: self._restore(item, rules, now) for item in records if item.finished_at is None}
+        self._pending = {item.call: self._restore(item, rules, now) for item in records if not item.is_finished}
         traces = {call.record.trace for call in self._pending.values()}
         self._attempts = {
             trace: replace(tracked, is_collected=False) for trace, tracked in self._attempts.items() if trace in traces
@@ -136,7 +138,7 @@ class CallQueue:
         left_s = (record.expires_at - now).total_seconds() if now >= record.made_at else 0.0
         if record.outcome == "unknown" and record.trace not in self._attempts:
             # The gateway may still hold the attempt of a killed process, and no later call may overtake that.
-            self._blocked_until_s[record.target] = now_s + min(_find_rule(record, rules).timeout_s, left_s)
+            self._blocked_until_s[record.target] = now_s + min(find_rule(record, rules).timeout_s, left_s)
         return _PendingCall(record, now_s + left_s)
 
     def update(
@@ -154,12 +156,16 @@ class CallQueue:
             elif event in ("ended", "taken back"):
                 self._add_ends(rules, entry, text, now)
 
+        idle = self._started_targets - {call.record.target for call in self._pending.values()}
+        self.restarts.start_checks(rules, idle)
+        self._add_repeats(idle, rules, snapshot, now)
+
         busy = {call.record.target for call in self._pending.values() if self._is_running(call)}
         due = self._finish_or_select_due(busy, rules, now)
-        stale = [call.record for call in due if _is_stale(call.record, now)]
+        stale = [call.record for call in due if is_stale(call.record, now)]
         self._refresh_measured_at(stale, rules, snapshot, now)
 
-        ready = [call for call in due if not _is_stale(call.record, now)]
+        ready = [call for call in due if not is_stale(call.record, now)]
         for call in ready[: ATTEMPTS_MAX - len(busy)]:
             self._prepare_attempt(call, rules)
 
@@ -192,59 +198,47 @@ class CallQueue:
             if receiver is None:
                 continue  # This receiver gets a notification instead.
 
-            rule = rules.alarms[entry.rule]
-            measured_at = entry.measured_at
-            if entry.kind == RuleKind.THRESHOLD:
-                measured_at = entry.since + timedelta(seconds=rule.hold_s)
-            record = CallRecord(
-                call=0,
-                alarm=entry.alarm,
-                rule=entry.rule,
-                receiver=receiver.name,
-                event="start",
-                device=receiver.device or entry.device,
-                function=receiver.function,
-                arguments=_format_arguments(receiver.start, entry, text),
-                alarm_device=entry.device,
-                reading=entry.reading,
-                measured_at=measured_at,
-                made_at=now,
-                expires_at=now + timedelta(seconds=receiver.expires_s),
-            )
-
+            record = build_start(rules, receiver, entry, text, now)
             self._add(record)
             self._starts[entry.alarm].append(record)
-            self._open_alarms[record.target] += 1
+            self.restarts.add(record)
 
     def _add_ends(self, rules: AlarmConfig, entry: AlarmRecord, text: str, now: datetime) -> None:
         """An alarm that was already over when it was detected has no start call, and so gets no end call."""
-        rule = rules.alarms.get(entry.rule)
-        delay = timedelta(seconds=rule.ends_after_s if rule else 0)
         for start in self._starts.pop(entry.alarm, ()):
-            receiver = _get_receiver(start, rules)
-            record = CallRecord(
-                call=0,
-                alarm=start.alarm,
-                rule=start.rule,
-                receiver=start.receiver,
-                event="end",
-                device=start.device,
-                function=start.function,
-                arguments=_format_arguments(receiver.end, entry, text) if receiver else None,
-                alarm_device=start.alarm_device,
-                reading=start.reading,
-                measured_at=entry.until + delay if entry.kind == RuleKind.THRESHOLD and entry.until else None,
-                made_at=now,
-                expires_at=now + (start.expires_at - start.made_at),
-            )
-
+            record = build_end(rules, start, entry, text, now)
             self._add(record)
-            self._open_alarms[record.target] -= 1
-            if self._open_alarms[record.target]:
+            self.restarts.remove(start)
+            if self.restarts.has_open_alarm(record.target):
                 self._finish(record, "skipped", "another alarm that calls this function is still open", now)
+
+    def _add_repeats(
+        self, idle: set[CallTarget], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime
+    ) -> None:
+        """Queue the start calls of restarted functions again. A call that has run keeps saying so, for its end."""
+        records = [record for record in self.restarts.take_due_repeats(rules) if record.target in idle]
+        self._refresh_measured_at([record for record in records if is_stale(record, now)], rules, snapshot, now)
+
+        for record in records:
+            if is_stale(record, now):
+                continue
+
+            record.expires_at = now + (record.expires_at - record.made_at)
+            record.made_at = now
+            record.repeating = True
+            record.repeats += 1
+            record.attempts = 0
+            record.detail = ""
+            if not record.may_have_run:
+                record.outcome = "waiting"
+            self.restarts.note_repeat(record.target)
+            self._enqueue(record)
 
     def _add(self, record: CallRecord) -> None:
         record.call = self._last_number = self._last_number + 1
+        self._enqueue(record)
+
+    def _enqueue(self, record: CallRecord) -> None:
         lifetime_s = (record.expires_at - record.made_at).total_seconds()
         self._pending[record.call] = _PendingCall(record, self._clock.monotonic_s() + lifetime_s)
         self._changed.add(record)
@@ -261,10 +255,14 @@ class CallQueue:
         if newest is not call:
             return "superseded", f"call {newest.record.call} is newer"
 
-        if _get_receiver(record, rules) is None:
+        if get_receiver(record, rules) is None:
             return "skipped", "the receiver has been removed, or has another target"
-        if record.may_have_run and not _find_rule(record, rules).safe:
+        if record.may_have_run and not find_rule(record, rules).safe:
             return "skipped", "its rule of [[calls]] is not safe"
+        if record.repeating and record.alarm not in self._starts:
+            return "superseded", "its alarm has ended"
+        if record.repeating and not may_repeat(record, rules):
+            return "skipped", "the settings no longer allow it"
         if record.arguments is None:
             return "skipped", "the receiver has no end"
         if record.event == "end" and record.target not in self._started_targets:
@@ -302,8 +300,8 @@ class CallQueue:
                 record.measured_at = latest.get(key, record.measured_at)
 
         for record in records:
-            if _is_stale(record, now) and record.detail != _STALE:
-                record.detail = _STALE
+            if is_stale(record, now) and record.detail != STALE:
+                record.detail = STALE
                 self._changed.add(record)
 
     def _prepare_attempt(self, call: _PendingCall, rules: AlarmConfig) -> None:
@@ -313,8 +311,9 @@ class CallQueue:
             path=f"/d/{record.device}/f/{record.function}",
             arguments=record.arguments,
             identity=rules.calls[record.receiver].identity,
-            timeout_s=_find_rule(record, rules).timeout_s,
+            timeout_s=find_rule(record, rules).timeout_s,
             expires_s=call.expires_s,
+            alarm=format_alarm_header(record),
         )
 
         self._attempts[attempt.trace] = _TrackedAttempt(attempt, record.outcome)
@@ -328,7 +327,8 @@ class CallQueue:
 
     def take_changes(self, changed_at: datetime) -> dict[str, pa.Table]:
         """Return the rows of the calls that have changed since the last call, by table."""
-        changed, self._changed = self._changed, set()
+        changed = [*self._changed]
+        self._changed.clear()
         return {CALLS: build_call_rows(changed, changed_at)} if changed else {}
 
     def start_attempts(self) -> None:
@@ -363,6 +363,8 @@ class CallQueue:
             record.detail = result.detail
             record.status = result.status
             self._changed.add(record)
+            if record.event == "start":
+                self.restarts.note_start_result(record.target, result)
 
             if result.is_temporary:
                 call.due_s = self._clock.monotonic_s() + _BACKOFF.after_s(record.attempts)
@@ -378,11 +380,12 @@ class CallQueue:
             reason = f"not repeated: {reason}"
         record.detail = "; ".join(filter(None, (record.detail, reason)))
         record.finished_at = now
+        record.repeating = False
         del self._pending[record.call]
         self._changed.add(record)
 
         self._note_outcome(record)
-        _log.log(logging.WARNING if record.outcome in _FAILURES else logging.INFO, "%s", _describe(record))
+        _log.log(logging.WARNING if record.outcome in _FAILURES else logging.INFO, "%s", describe_call(record))
 
     def _note_outcome(self, record: CallRecord) -> None:
         if record.event == "start" and record.may_have_run:
@@ -392,13 +395,13 @@ class CallQueue:
 
         if record.outcome == "done":
             self._failures.pop(record.target, None)
-        elif record.outcome in _FAILURES and record.finished_at is not None:
+        elif record.outcome in _FAILURES and record.is_finished:
             self._failures[record.target] = record
 
     def describe_failures(self) -> dict[str, str]:
         """Describe, by receiver, the latest call that has failed for good within FAILURE_PERIOD."""
         latest = {record.receiver: record for record in sorted(self._failures.values(), key=lambda item: item.call)}
-        return {name: _describe(record) for name, record in latest.items()}
+        return {name: describe_call(record) for name, record in latest.items()}
 
     def describe_problems(self) -> dict[str, str]:
         """Describe, by receiver, a call that is being retried or has failed for good."""
@@ -407,39 +410,4 @@ class CallQueue:
             record = call.record
             if record.attempts > 1 or record.detail not in ("", _IN_PROGRESS):
                 delayed[record.receiver] = record
-        return self.describe_failures() | {name: _describe(record) for name, record in delayed.items()}
-
-
-def _get_receiver(record: CallRecord, rules: AlarmConfig) -> CallReceiver | None:
-    """Return the call's receiver, if the current settings still let it call that function on that device."""
-    receiver = rules.calls.get(record.receiver)
-    if receiver is None:
-        return None
-
-    target = receiver.device or record.alarm_device, receiver.function
-    return receiver if target == record.target else None
-
-
-def _find_rule(record: CallRecord, rules: AlarmConfig) -> CallRule:
-    """Without a rule the defaults apply. It is the gateway that refuses such a call."""
-    receiver = rules.calls.get(record.receiver)
-    if receiver is None:
-        return CallRule()
-    return receiver.find_rule(rules.call_rules, record.device) or CallRule()
-
-
-def _is_stale(record: CallRecord, now: datetime) -> bool:
-    """Return True if the value that the call responds to is older than the receiver's `expires`."""
-    return record.measured_at is not None and now - record.measured_at > record.expires_at - record.made_at
-
-
-def _format_arguments(template: dict[str, Any] | None, entry: AlarmRecord, text: str) -> str | None:
-    values = msgspec.structs.asdict(entry) | {"alarm": entry.rule, "number": entry.alarm, "text": text}
-    fields = {name: "" if values[name] is None else str(values[name]) for name in ARGUMENT_FIELDS}
-    return None if template is None else json.dumps(fill_json_template(template, fields))
-
-
-def _describe(record: CallRecord) -> str:
-    status = f" with status {record.status}" if record.outcome == "failed" and record.status else ""
-    call = f"call {record.call} of {record.function} on {record.device or 'no device'}"
-    return f"{call}: {record.outcome}{status} ({sanitize_field(record.detail)})"
+        return self.describe_failures() | {name: describe_call(record) for name, record in delayed.items()}

@@ -18,7 +18,7 @@ from edgewater.tls.identity import read_certificate_info
 from edgewater_server.alarms.definition.config_types import FIELD
 from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
-__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "parse_call_receiver"]
+__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "check_repeat_is_safe", "parse_call_receiver"]
 
 ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
 _EXPIRES_RANGE_S = (5, 86_400)
@@ -38,6 +38,7 @@ class CallReceiver:
     start: dict[str, Any]
     end: dict[str, Any] | None
     expires_s: float
+    repeat_after_restart: bool
     identity: Path | None
     caller: str
 
@@ -70,9 +71,27 @@ def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
         start=_parse_arguments(table, "start"),
         end=_parse_arguments(table, "end") if "end" in table else None,
         expires_s=_parse_expiry(table),
+        repeat_after_restart=table.flag("repeat_after_restart"),
         identity=Path(identity) if identity else None,
         caller=caller,
     )
+
+
+def check_repeat_is_safe(receiver: CallReceiver, rules: Sequence[CallRule], table: TomlTable) -> None:
+    """Raise SettingsError if the receiver asks for repeats, but its call is not `safe` on any device."""
+    if not receiver.repeat_after_restart:
+        return
+
+    # Without a device, each alarm's own device decides which rule applies.
+    candidates = rules if receiver.device else [rule for rule in rules if rule.safe]
+    rule = receiver.find_rule(candidates, receiver.device)
+    if rule is None or not rule.safe:
+        function = receiver.function.partition("/")[0]
+        table.fail(
+            f"repeat_after_restart runs {function} more than once; if that does no harm, "
+            f'write safe = true in a rule of [[calls]] with function = "{function}"',
+            "repeat_after_restart",
+        )
 
 
 def _parse_arguments(table: TomlTable, key: str) -> dict[str, Any]:

@@ -12,10 +12,13 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import CALLS, TIME, merged_column
 from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
+__all__ = ["STALE", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
 
 CallTarget = tuple[str, str]
 """A device and a function. Calls for one target are made one at a time, and a newer one supersedes an older one."""
+
+STALE = "the latest reading is too old"
+"""The `detail` of a call that waits for a newer reading."""
 
 _SCHEMA = pa.schema(
     [
@@ -26,10 +29,15 @@ _SCHEMA = pa.schema(
         *(merged_column(name, pa.int64()) for name in ("status", "attempts")),
         *map(merged_column, ("trace", "alarm_device", "reading")),
         *(merged_column(name, TIME) for name in ("measured_at", "made_at", "expires_at", "finished_at")),
+        merged_column("run"),
+        *(merged_column(name, pa.bool_()) for name in ("restarted", "repeating")),
+        merged_column("repeats", pa.int64()),
     ]
 )
+_ADDED_COLUMNS = ("run", "restarted", "repeating", "repeats")
+"""These are null or missing in the rows of earlier releases."""
 _RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS has_no_end FROM {CALLS}
-    QUALIFY has_no_end OR finished_at IS NULL OR finished_at > ? OR call = max(call) OVER ()
+    QUALIFY has_no_end OR finished_at IS NULL OR {{repeating}} OR finished_at > ? OR call = max(call) OVER ()
     OR call = max(call) FILTER (outcome = 'done' OR (event = 'start' AND outcome IN ('failed', 'unknown')))
         OVER (PARTITION BY device, function)
     ORDER BY call"""  # noqa: S608 - constants
@@ -41,6 +49,10 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
     `status` and `trace` belong to the last attempt; `status` is 0 without a response. For a threshold alarm,
     `measured_at` is the time of the latest known value of `reading` on `alarm_device`. For an alarm that only rows
     which were late by design have raised, it is the time of the last of those.
+
+    `run` identifies the function's last known process, and `restarted` is true from a restart until a start call
+    succeeds. A repeat reuses the row, because a second row means that the alarm has ended. It renews `made_at` and
+    `expires_at`, and sets `repeating` until it has finished, because a merged `finished_at` cannot become null again.
     """
 
     call: int
@@ -62,6 +74,15 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
     made_at: datetime
     expires_at: datetime
     finished_at: datetime | None = None
+    run: str = ""
+    restarted: bool = False
+    repeating: bool = False
+    repeats: int = 0
+
+    @property
+    def is_finished(self) -> bool:
+        """True if no attempt is running or waiting."""
+        return self.finished_at is not None and not self.repeating
 
     @property
     def target(self) -> CallTarget:
@@ -83,7 +104,15 @@ def load_relevant_calls(
     """
     if CALLS not in snapshot.tables:
         return [], []
-    rows = snapshot.query(_RELEVANT_SQL, [finished_after]).dicts()
+
+    has_repeats = any(column.name == "repeating" for column in snapshot.columns(CALLS))
+    sql = _RELEVANT_SQL.format(repeating="repeating" if has_repeats else "false")
+    rows = snapshot.query(sql, [finished_after]).dicts()
+    for row in rows:
+        for name in _ADDED_COLUMNS:
+            if row.get(name) is None:
+                row.pop(name, None)
+
     records = msgspec.convert(rows, prepare_type(list[CallRecord]))
     return records, [record for record, row in zip(records, rows, strict=True) if row["has_no_end"]]
 

@@ -23,6 +23,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.zone_rules import load_zone
 from edgewater.text.name_patterns import is_pattern, make_matcher
+from edgewater_server.alarms.calls.receiver import check_repeat_is_safe
 from edgewater_server.console.settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.devices.selector import Selector, read_selector
@@ -83,6 +84,9 @@ class AlarmConfig:
         self.address_errors = receivers.address_errors
         self.calls = receivers.parse_call_receivers()
         self.call_rules = parse_call_rules(top) if self.calls else []
+        for name, call in self.calls.items():
+            with skip_on_error():
+                check_repeat_is_safe(call, self.call_rules, top.table("to").table(name))
 
         self.pattern_warnings: dict[str, str] = {}
         """The likely mistakes in the patterns of `to`, by rule."""

@@ -114,6 +114,8 @@ CALL_KEYS = {
     "{number} {device} {site} {reading} {value} {bound} {severity} {text}`.",
     "end": "The arguments for its end. Without them, nothing is called then.",
     "expires": 'A call that has not started within this time (`"1m"`) never does.',
+    "repeat_after_restart": "`true` sends `start` again if the function restarts while the alarm is open. The call "
+    "rule must be `safe`. The default is `false`.",
     "identity": "The folder with the client certificate, if the HTTP gateway requires one. Without it, the caller in "
     "`[[calls]]` is `@local`.",
 }

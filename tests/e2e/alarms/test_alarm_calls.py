@@ -1,7 +1,9 @@
-"""Kill the alarm service around a call, and count how often the function on a real agent runs."""
+"""Kill the alarm service or restart the function around a call, and count how often that runs on a real agent."""
 
 from __future__ import annotations
 
+import json
+import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +12,7 @@ from typing import Any
 import pytest
 
 import lake
+from edgewater.status.status_file import read_status
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.running_stack import RunningStack
@@ -17,12 +20,15 @@ from tests.support.wait import until
 
 BOILER = 'from edgewater import every\n\n@every(1)\ndef boiler():\n    return {"temperature": 95.0}\n'
 FUNCTION = """
+import os
+from pathlib import Path
 from edgewater import on_topic
 
 @on_topic("{0}/set")
 def {0}(message):
     with open(message.json()["file"], "a") as file:
         file.write("x")
+    Path(message.json()["file"] + ".pid").write_text(str(os.getpid()))
 """
 CALLS = '[[calls]]\nfunction = "valve"\nsafe = true\n[[calls]]\nfunction = "dose"\n'
 ALARM = """
@@ -85,3 +91,35 @@ def test_call_is_repeated_after_a_kill_only_if_it_is_safe(
     with service:
         calls = until(lambda: read_finished_calls(data, name), what="the call's final outcome")
     assert (calls, len(marks.read_text())) == ([{"outcome": outcome, "attempts": attempts}], runs)
+
+
+def test_start_is_repeated_after_a_reload_and_after_a_crash_that_the_service_missed(data: Path, tmp_path: Path) -> None:
+    def list_restart_events() -> list[str]:
+        messages = map(json.loads, log.read_text().splitlines())
+        return [message["event"] for message in messages if "boiler-7: valve restarted" in message["text"]]
+
+    def list_gateway_events() -> list[str]:
+        calls = (read_status(data / "run", "gateway") or {})["last_calls"]
+        return [call["alarm"]["event"] for call in calls if call["alarm"]["rule"] == "gas" and call["status"] == 200]
+
+    config, log, starts, ends = (tmp_path / name for name in ("alarms.toml", "log.jsonl", "starts", "ends"))
+    log.touch()
+    settings = ALARM.format(name="gas", function="valve", file=starts).replace('to = "gas"', 'to = ["gas", "log"]')
+    settings += f'end = {{ file = "{ends}" }}\nrepeat_after_restart = true\n[to.log]\nfile = "{log}"\n{CALLS}'
+    config.write_text(settings)
+    service = Product(tmp_path, "alarms", edgewater("alarms", "run", "--config", config, "--dir", data))
+
+    with service:
+        until(lambda: read_finished_calls(data, "gas"), what="the start call", poll_s=0.2)
+        (data.parent / "valve.py").write_text(FUNCTION.format("valve") + "# Edited.\n")
+        until(lambda: list_restart_events() == ["raised", "ended"], what="the repeat after the reload", poll_s=0.2)
+        assert service.terminate() == 0
+
+    os.kill(int(starts.with_suffix(".pid").read_text()), signal.SIGKILL)
+    with service:
+        until(lambda: list_restart_events() == ["raised", "ended"] * 2, what="the repeat after the crash", poll_s=0.2)
+        config.write_text(settings.replace("above = 80", "above = 100"))
+        until(lambda: "end" in list_gateway_events(), what="the end call", poll_s=0.2)
+
+    assert list_gateway_events() == ["end", "repeat", "repeat", "start"]
+    assert (starts.read_text(), ends.read_text()) == ("xxx", "x")

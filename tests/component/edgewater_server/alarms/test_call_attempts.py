@@ -18,9 +18,10 @@ from edgewater.status.services import GatewayStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
 from edgewater.tls.identity import server_context
-from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult, send_call
+from edgewater_server.alarms.calls import restarts
+from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult, RunCheck, read_run, send_call
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import list_alarms
+from edgewater_server.alarms.table import close_alarm, list_alarms
 from lake.commits import Commits, open_commits
 from lake.tables.schema import READINGS
 from tests.support.data.certificates import Authority
@@ -73,6 +74,9 @@ class Handler(BaseHTTPRequestHandler):
     server: FakeGateway
 
     def do_GET(self) -> None:
+        if self.path.startswith("/runs/"):
+            self._respond(self.server.response)
+            return
         self.server.clock.advance(self.server.start_s)
         self._respond(None if self.server.is_broken else (200, {}, "[]"))
 
@@ -193,3 +197,51 @@ def test_service_calls_for_live_readings_only_and_tells_the_other_receivers_of_a
         service.close()
     assert [call[:2] for call in gateway.calls] == [("/d/boiler-1/f/valve", f'{{"open": {n}}}') for n in (0, 100)]
     assert problem in json.loads(Path("alarms.jsonl").read_text().splitlines()[-1])["text"]
+
+
+@pytest.mark.parametrize(
+    ("response", "error"),
+    [
+        ((404, {"Edgewater-Outcome": "refused"}, ""), "earlier release"),
+        ((503, {"Edgewater-Outcome": "refused"}, '{"error": "a is offline"}'), "a is offline"),
+        (None, "connection to the gateway was lost"),
+    ],
+)
+def test_failed_check_has_a_reason_and_no_run(gateway: FakeGateway, response: Any, error: str) -> None:
+    gateway.response = response
+    result = read_run(gateway.directory, RunCheck(path="/runs/a/valve", identity=None, timeout_s=10))
+    assert (result.run, error in result.error) == ("", True)
+
+
+def test_restart_is_reported_to_operators_only_and_again_after_its_alarm_was_closed(
+    gateway: FakeGateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def list_told() -> list[str]:
+        service.run_once()
+        return [row["told"] for row in list_alarms(lake.snapshot(), datetime.now(UTC)) if row["state"] == "raised"]
+
+    def list_warnings() -> list[str]:
+        service.run_once()
+        return [notice["text"] for notice in service.get_status_fields()["notices"]]
+
+    monkeypatch.setattr(restarts, "CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr("edgewater_server.alarms.service.INTERVAL_S", 0)
+    customer = '[to.customer]\nfile = "customer.jsonl"\ndevice = "boiler-1"\n'
+    Path("edgewater.toml").write_text(SETTINGS.replace('"log"]', '"log", "customer"]') + customer)
+    headers = {"Edgewater-Outcome": "done", "Edgewater-Run": "1"}
+    gateway.response = 200, headers, "[]"
+
+    with open_commits(tmp_path / "lake", create=True) as lake:
+        service = AlarmService(Path("edgewater.toml"), tmp_path, lake)
+        write_reading(lake, 1, 95)
+        until(lambda: list_told() == ["customer, gas, log"], what="the start call")
+        for number in (2, 3):
+            headers["Edgewater-Run"] = str(number)
+            until(lambda: list_told() == ["log", "customer, gas, log"], what="the alarm about the restart")
+            [warning] = list_warnings()
+            assert warning == json.loads(Path("alarms.jsonl").read_text().splitlines()[-1])["text"]
+
+            close_alarm(lake, number, "ann")
+            until(lambda: not list_warnings(), what="the end of the warning")
+        service.close()
+    assert len(gateway.calls) == 1

@@ -1,0 +1,125 @@
+"""Build the records of calls, and look up what the current settings say about them."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime, timedelta
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
+from edgewater_server.alarms.receivers.payloads import fill_json_template
+from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.gateway.call_rules import CallRule
+
+from .receiver import ARGUMENT_FIELDS, CallReceiver
+from .table import CallRecord
+
+__all__ = [
+    "build_end",
+    "build_start",
+    "describe_call",
+    "find_rule",
+    "format_alarm_header",
+    "get_receiver",
+    "is_stale",
+    "may_repeat",
+]
+
+
+def build_start(rules: AlarmConfig, receiver: CallReceiver, entry: AlarmRecord, text: str, now: datetime) -> CallRecord:
+    """Return the call for an alarm that has been raised. It has no number yet."""
+    rule = rules.alarms[entry.rule]
+    measured_at = entry.measured_at
+    if entry.kind == RuleKind.THRESHOLD:
+        measured_at = entry.since + timedelta(seconds=rule.hold_s)
+
+    return CallRecord(
+        call=0,
+        alarm=entry.alarm,
+        rule=entry.rule,
+        receiver=receiver.name,
+        event="start",
+        device=receiver.device or entry.device,
+        function=receiver.function,
+        arguments=_format_arguments(receiver.start, entry, text),
+        alarm_device=entry.device,
+        reading=entry.reading,
+        measured_at=measured_at,
+        made_at=now,
+        expires_at=now + timedelta(seconds=receiver.expires_s),
+    )
+
+
+def build_end(rules: AlarmConfig, start: CallRecord, entry: AlarmRecord, text: str, now: datetime) -> CallRecord:
+    """Return the call that follows `start` when its alarm has ended. It has no number yet."""
+    rule = rules.alarms.get(entry.rule)
+    delay = timedelta(seconds=rule.ends_after_s if rule else 0)
+    receiver = get_receiver(start, rules)
+
+    return CallRecord(
+        call=0,
+        alarm=start.alarm,
+        rule=start.rule,
+        receiver=start.receiver,
+        event="end",
+        device=start.device,
+        function=start.function,
+        arguments=_format_arguments(receiver.end, entry, text) if receiver else None,
+        alarm_device=start.alarm_device,
+        reading=start.reading,
+        measured_at=entry.until + delay if entry.kind == RuleKind.THRESHOLD and entry.until else None,
+        made_at=now,
+        expires_at=now + (start.expires_at - start.made_at),
+    )
+
+
+def get_receiver(record: CallRecord, rules: AlarmConfig) -> CallReceiver | None:
+    """Return the call's receiver, if the current settings still let it call that function on that device."""
+    receiver = rules.calls.get(record.receiver)
+    if receiver is None:
+        return None
+
+    target = receiver.device or record.alarm_device, receiver.function
+    return receiver if target == record.target else None
+
+
+def find_rule(record: CallRecord, rules: AlarmConfig) -> CallRule:
+    """Without a rule the defaults apply. It is the gateway that refuses such a call."""
+    receiver = rules.calls.get(record.receiver)
+    if receiver is None:
+        return CallRule()
+    return receiver.find_rule(rules.call_rules, record.device) or CallRule()
+
+
+def may_repeat(record: CallRecord, rules: AlarmConfig) -> bool:
+    """Return True if the settings ask for this start call to be repeated after a restart, and allow it."""
+    receiver = get_receiver(record, rules)
+    return receiver is not None and receiver.repeat_after_restart and find_rule(record, rules).safe
+
+
+def is_stale(record: CallRecord, now: datetime) -> bool:
+    """Return True if the value that the call responds to is older than the receiver's `expires`."""
+    return record.measured_at is not None and now - record.measured_at > record.expires_at - record.made_at
+
+
+def _format_arguments(template: dict[str, Any] | None, entry: AlarmRecord, text: str) -> str | None:
+    values = msgspec.structs.asdict(entry) | {"alarm": entry.rule, "number": entry.alarm, "text": text}
+    fields = {name: "" if values[name] is None else str(values[name]) for name in ARGUMENT_FIELDS}
+    return None if template is None else json.dumps(fill_json_template(template, fields))
+
+
+def format_alarm_header(record: CallRecord) -> str:
+    """Return the value of the header Edgewater-Alarm, such as `7 start too%20hot`."""
+    event = "repeat" if record.repeating else record.event
+    return f"{record.alarm} {event} {quote(record.rule[:100])}"
+
+
+def describe_call(record: CallRecord) -> str:
+    """Describe a call and its outcome, for the log and the status."""
+    status = f" with status {record.status}" if record.outcome == "failed" and record.status else ""
+    call = f"call {record.call} of {record.function} on {record.device or 'no device'}"
+    return f"{call}: {record.outcome}{status} ({sanitize_field(record.detail)})"
