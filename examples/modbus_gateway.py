@@ -13,16 +13,23 @@ from pymodbus.exceptions import ModbusIOException
 
 from edgewater import child, every
 
+UNITS = range(1, 31)
+
 
 @every(5, timeout=60)
 def meters() -> Iterator[object]:
     """Skip a meter that does not answer, so that it raises its own silence alarm and the others are stored."""
+    unanswered = 0
     with ModbusTcpClient("192.168.1.20", port=502, timeout=1, retries=0) as client:
-        for unit in range(1, 31):
+        for unit in UNITS:
             try:
                 response = client.read_input_registers(0, count=4, device_id=unit)
             except ModbusIOException:
+                unanswered += 1
                 continue
             if not response.isError():
                 voltage, energy = client.convert_from_registers(response.registers, client.DATATYPE.FLOAT32)
                 yield child(f"meter-{unit}", {"voltage": voltage, "energy": energy})
+
+    if unanswered == len(UNITS):
+        raise TimeoutError("no meter answers")

@@ -11,10 +11,10 @@ from pymodbus.client import ModbusTcpClient
 from edgewater import every
 
 
-@every(5)
+@every(5, timeout=30)
 def meter() -> dict[str, float]:
     """Connect on every call, so that reading resumes by itself after the meter was offline."""
-    with ModbusTcpClient("192.168.1.20", port=502) as client:
+    with ModbusTcpClient("192.168.1.20", port=502, retries=0) as client:
         response = client.read_input_registers(0, count=4)
     if response.isError():
         raise ValueError(f"the meter refuses: {response}")

@@ -42,7 +42,7 @@ GOOD = "Good"
 Reading = tuple[int, str, object]
 
 
-@continuous
+@continuous(timeout=600)  # Browsing a large server takes minutes. A lost connection raises much sooner.
 async def press() -> AsyncIterator[list[Reading]]:
     """Subscribe to the variables, and yield their changes."""
     async with await create_client() as client:
