@@ -68,6 +68,7 @@ KAFKA_PYTHON_NAMES = {
 
 OTHER_SLF001_EXEMPTIONS = {
     "edge_agent/functions/runner/call_location.py",  # sys._current_frames
+    "edge_agent/functions/runner/event_loop.py",  # whether the exception of an asyncio task was retrieved
     "edgewater/cli/parser.py",  # argparse
     "edgewater/import_guard.py",  # sys._getframe
     "edgewater/protocol/dedup.py",  # another instance of its own class

@@ -46,8 +46,8 @@ def exit_with_parent(parent_pid: int) -> None:
         raise SystemExit(0)
 
 
-def main(descriptor: int, agent_pid: int) -> None:
-    """Serve the agent on the socket `descriptor` until it sends Stop."""
+def main(descriptor: int, agent_pid: int, background: BackgroundFailures | None = None) -> None:
+    """Serve the agent on the socket `descriptor` until it sends Stop. A given `background` already watches threads."""
     exit_with_parent(agent_pid)
 
     # The agent notices an exit by the closed socket, so the function's own children must not keep it open.
@@ -55,9 +55,11 @@ def main(descriptor: int, agent_pid: int) -> None:
     connection.set_inheritable(False)
     os.register_at_fork(after_in_child=connection.close)
 
+    if background is None:
+        background = BackgroundFailures()
+        background.watch_threads()
+
     channel = AgentChannel(connection)
-    background = BackgroundFailures()
-    background.watch_threads()
     try:
         serve(channel, background)
     except _AGENT_GONE:

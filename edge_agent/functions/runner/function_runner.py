@@ -196,7 +196,11 @@ class FunctionRunner:
 
     def _check_background(self) -> None:
         """Report the failures of threads and tasks, and stop for a restart if the function accepts one."""
+        problem_before = self._background.problem
         self._report_background()
+        if self._background.problem != problem_before:
+            self._report_counters()  # The agent adds its advice to the error when it has this report.
+
         if self._background.problem and self._invoker.declaration.accepts_restarts and not self._once:
             self._begin_stop(is_restart=True)
 

@@ -24,6 +24,7 @@ import socket
 import struct
 
 from edge_agent.functions.ipc_messages import receive_with_descriptor
+from edge_agent.functions.runner.background_failures import BackgroundFailures
 from edge_agent.functions.runner.child_main import exit_with_parent, main
 
 from .fork_warmup import fill_heap_gaps, warm_up
@@ -47,6 +48,8 @@ def run(descriptor: int, agent_pid: int) -> None:
     for name in _PRELOADED:
         importlib.import_module(name)
     warm_up()
+    background = BackgroundFailures()
+    background.watch_threads()  # Before the fork, this costs the children no copied pages.
 
     server_pid = os.getpid()
     control = socket.socket(fileno=descriptor)
@@ -63,7 +66,7 @@ def run(descriptor: int, agent_pid: int) -> None:
             if pid == 0:
                 control.close()
                 os.setsid()  # The agent kills a function's whole process group, so each needs its own.
-                main(child_descriptor, server_pid)
+                main(child_descriptor, server_pid, background)
                 return
             os.close(child_descriptor)
             control.send(FORK_REPLY.pack(pid))
