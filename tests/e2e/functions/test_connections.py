@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import runpy
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from edgewater.system.clock import ManualClock
 from tests.e2e.functions.test_functions import agent, rows, states
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.faults.unreliable_peers import ModbusPeer, MqttPeer, OpcUaPeer, Peer, SerialPeer
@@ -124,6 +128,30 @@ def test_clients_of_the_guide_recover_and_store_no_old_value(tmp_path, embedded_
         from_guide("oven", "oven", opc_ua, "192.168.1.30:4840", f"{USER}:{PASSWORD}@127.0.0.1:{opc_ua.port}"),
         from_guide("meter", "energy", modbus, MODBUS_ADDRESS, f'"127.0.0.1", port={modbus.port}'),
     )
+
+
+def test_scale_of_the_guide_drops_the_lines_that_arrive_while_it_is_paused(tmp_path):
+    peer = SerialPeer(tmp_path / "port")
+    file = tmp_path / "scale.py"
+    file.write_text(replace_once(read_block("connections.md", "scale.py"), "/dev/ttyUSB0", str(peer.path)))
+    scale = runpy.run_path(str(file))["scale"]
+    clock = ManualClock()
+    scale.__globals__["time"] = SimpleNamespace(monotonic=clock.monotonic_s)
+
+    with ThreadPoolExecutor(1) as pool, peer.plugged_in(), closing(scale()) as weights:
+
+        def read_weight() -> float:
+            row = pool.submit(next, weights)
+            until(lambda: peer.produce() or row.done(), what="a weight")
+            return row.result()["weight"]
+
+        read_weight()
+        for _ in range(5):
+            peer.produce()
+        last_old_weight = peer.values[-1]
+        clock.advance(60)
+
+        assert read_weight() > last_old_weight
 
 
 @pytest.mark.extended
