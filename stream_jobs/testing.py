@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.fixed_phrases import format_step_prefix
 from edgewater.settings.project import SETTINGS_FILE, find_settings_file, has_project_table, read_project_timezone
 from edgewater.system.time_zones import check_timezone
 from edgewater.text.durations import parse_duration_seconds
@@ -30,7 +31,8 @@ from .engine.recomputation import check_jobs, recompute_tables
 from .jobs import default_job
 from .jobs.arrow_columns import PROVENANCE, StreamColumns, get_arrow_type
 from .jobs.column_converter import ColumnConverter
-from .jobs.job import KNOWN_STREAMS, Job, run_steps
+from .jobs.error_log import DetailedErrorLog, ErrorLog, StepError
+from .jobs.job import KNOWN_STREAMS, Job, StepFailure, run_steps
 from .jobs.step_inputs import check_step_streams
 
 __all__ = ["DeadLetter", "JobKit"]
@@ -81,7 +83,8 @@ class _TablesByName(dict[str, Any]):
 class _AppendedTables:
     """The tables that batch steps append to, in memory and in the order of their rows."""
 
-    def __init__(self) -> None:
+    def __init__(self, error_log: ErrorLog) -> None:
+        self._error_log = error_log
         self.rows: dict[str, Any] = {}
         self._columns_by_table: dict[str, tuple[Column, ...]] = {}
 
@@ -90,6 +93,8 @@ class _AppendedTables:
         starts = _find_batch_starts(table)
         sizes = [after - first for first, after in itertools.pairwise([*starts, table.num_rows])]
         output = run_steps(job, stream, table, sizes, self._conform_to_table)
+        self._error_log.write([_describe_failed_batch(failure) for failure in output.failures])
+
         for name, parts in output.appends.items():
             columns = self._columns_by_table[name]
             # Readers get plain strings, whether or not a column was stored as a dictionary.
@@ -116,17 +121,24 @@ class _AppendedTables:
         return conformed
 
 
+def _describe_failed_batch(failure: StepFailure) -> StepError:
+    prefix = format_step_prefix(failure.step)
+    _, _, traceback = failure.reason.partition("\n")
+    return StepError(prefix + failure.text.removeprefix(prefix), traceback)
+
+
 class _Run:
     """The input of some jobs so far. Batch steps run at once, and everything else when the output is asked for."""
 
     def __init__(self, jobs: Sequence[Job], loaded: Mapping[str, Any], call_rows_max: int | None = None) -> None:
         self.needs_lake = any(job.queries or job.stateful_steps for job in jobs)
         self.loaded = dict(loaded)
-        self.step_tables = _AppendedTables()
+        self._error_log = DetailedErrorLog()
+        self.step_tables = _AppendedTables(self._error_log)
         self.failed_batches: list[DeadLetter] = []
         self._jobs = jobs
         self._call_rows_max = call_rows_max
-        self._stream_tables = _AppendedTables()
+        self._stream_tables = _AppendedTables(self._error_log)
         self._converter = ColumnConverter()
         self._now = datetime.fromtimestamp(0, UTC)
         self._output: tuple[dict[str, Any], list[DeadLetter]] | None = None
@@ -155,7 +167,7 @@ class _Run:
             letters = [*self.failed_batches]
             if self.needs_lake:
                 inputs = self._stream_tables.rows | self.loaded | tables
-                result = recompute_tables(self._jobs, inputs, self._now, self._call_rows_max)
+                result = recompute_tables(self._jobs, inputs, self._now, self._call_rows_max, self._error_log)
                 tables.update(result.tables)
                 letters += [DeadLetter(*failure) for failure in result.failures]
             self._output = tables, letters
@@ -193,6 +205,8 @@ class JobKit:
     Queries, stored steps and `key=` steps are computed by the real engine, in a temporary lake, when `tables` or
     `dead_letters` is read. A final table shows every window as it will be once it has closed.
 
+    A row that fails becomes a dead letter. Each distinct error is also logged, so pytest shows it if the test fails.
+
     Args:
         job: A `Job`, or the path of a job file.
         others: Further jobs that run beside it, such as those whose tables it reads.
@@ -226,6 +240,12 @@ class JobKit:
         if self._run.needs_lake or others:
             check_jobs(self._jobs)
         check_step_streams(self._jobs)
+
+        # An earlier test may have run the same job, and pytest shows only the log of the test that fails.
+        for loaded in self._jobs:
+            for step in loaded.stateful_steps:
+                if step.fields is not None:
+                    step.fields.reset_warnings()
 
     @property
     def tables(self) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from lake.derived.sources import describe_source
 from lake.derived.stored_tables import INTERVAL_S
 from lake.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
+from stream_jobs.jobs.error_log import ErrorLog
 from stream_jobs.jobs.job import Job
 
 from .registration import register_job
@@ -51,7 +52,11 @@ def check_jobs(jobs: Sequence[Job]) -> None:
 
 
 def recompute_tables(
-    jobs: Sequence[Job], inputs: Mapping[str, pa.Table], now: datetime, call_rows_max: int | None = None
+    jobs: Sequence[Job],
+    inputs: Mapping[str, pa.Table],
+    now: datetime,
+    call_rows_max: int | None = None,
+    error_log: ErrorLog | None = None,
 ) -> Recomputation:
     """Return what the jobs derive from the tables `inputs`. Tables that wait for a missing input are left out.
 
@@ -66,7 +71,7 @@ def recompute_tables(
     with _create_lake(jobs, inputs) as lake:
         clock = ManualClock(datetime_to_us(now))
         runners = [LocalRunner(job, call_rows_max=call_rows_max) for job in jobs if job.stateful_steps]
-        engines = [StepEngine(lake, clock, runner, lambda _: now) for runner in runners]
+        engines = [StepEngine(lake, clock, runner, lambda _: now, error_log=error_log) for runner in runners]
         steps = [engine.step for engine in engines]
         # Windows close only after the tables that they read are complete.
         _run_until_idle(clock, [*steps, SqlEngine(lake, clock, self_check=False).step])

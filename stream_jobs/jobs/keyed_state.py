@@ -62,7 +62,7 @@ class StatefulStep:
 
     def __post_init__(self) -> None:
         if isinstance(self.state, dict):
-            object.__setattr__(self, "fields", StateFields(self.state))
+            object.__setattr__(self, "fields", StateFields(self.state, self.name))
 
     @property
     def forget_us(self) -> int | None:

@@ -24,7 +24,7 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.install_advice import advise_install_package
 
-__all__ = ["EXTENDED_PREFIX", "PRIMITIVE_TYPES", "decode_fields", "encode_fields"]
+__all__ = ["EXTENDED_PREFIX", "PRIMITIVE_TYPES", "decode_fields", "encode_fields", "loses_tuple"]
 
 EXTENDED_PREFIX = b"\xc1edgewater state 2\x00"
 
@@ -123,6 +123,15 @@ def decode_fields(encoded: bytes) -> dict[str, Any]:
     """Raise RejectError if the state has a value that this installation cannot read."""
     fields: dict[str, Any] = _decode(encoded.removeprefix(EXTENDED_PREFIX))
     return fields
+
+
+def loses_tuple(value: Any) -> bool:
+    """Return True if a tuple in the storable `value` is decoded as a list. Keys and members of sets stay tuples."""
+    if isinstance(value, dict):
+        value = value.values()
+    elif not isinstance(value, (list, deque)):
+        return isinstance(value, tuple)
+    return not PRIMITIVE_TYPES.issuperset(map(type, value)) and any(map(loses_tuple, value))
 
 
 def _describe_bad_value(name: str, error: Exception) -> RejectError:

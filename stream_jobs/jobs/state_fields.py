@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import logging
 from collections import Counter, OrderedDict, defaultdict
 from typing import Any
 
@@ -18,9 +19,11 @@ import msgspec
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.limits import KIB
 
-from .state_encoding import EXTENDED_PREFIX, PRIMITIVE_TYPES, decode_fields, encode_fields
+from .state_encoding import EXTENDED_PREFIX, PRIMITIVE_TYPES, decode_fields, encode_fields, loses_tuple
 
 __all__ = ["INITIAL_STATE", "STATE_BYTES_MAX", "StateFields"]
+
+_log = logging.getLogger("edgewater.worker")
 
 STATE_BYTES_MAX = 64 * KIB
 INITIAL_STATE = b"\x80"
@@ -32,9 +35,11 @@ _are_primitive = PRIMITIVE_TYPES.issuperset
 
 
 class StateFields:
-    """Creates, stores and loads the states whose initial value is `initial`."""
+    """Creates, stores and loads the states whose initial value is `initial`. `step` is the name for warnings."""
 
-    def __init__(self, initial: dict[str, Any]) -> None:
+    def __init__(self, initial: dict[str, Any], step: str = "") -> None:
+        self._step = step
+        self._warned_names: set[str] = set()
         self._initial = initial
         self._names = initial.keys()
         self._is_flat = _are_primitive(map(type, initial.values()))
@@ -55,6 +60,7 @@ class StateFields:
                 encoded = encode_fields(state)  # This raises an error that names the field.
         else:
             encoded = encode_fields(state, is_extended=bool(self._mapping_names))
+            self._warn_of_tuples(state)
             state = self._decode(encoded)
         if len(encoded) > STATE_BYTES_MAX:
             _check_size(state, len(encoded))
@@ -66,6 +72,21 @@ class StateFields:
         if stored.keys() == self._names:
             return stored
         return self.create() | {name: stored[name] for name in stored.keys() & self._names}
+
+    def reset_warnings(self) -> None:
+        self._warned_names.clear()
+
+    def _warn_of_tuples(self, state: dict[str, Any]) -> None:
+        # `warnings.warn` would make the row a dead letter in tests that turn warnings into errors.
+        for name, value in state.items():
+            if name not in self._warned_names and loses_tuple(value):
+                self._warned_names.add(name)
+                _log.warning(
+                    "step %s: state[%r] has a tuple, which the next row gets as a list, and a list never equals a "
+                    "tuple; write [a, b] instead of (a, b)",
+                    self._step,
+                    name,
+                )
 
     def _decode(self, encoded: bytes) -> dict[str, Any]:
         state = decode_fields(encoded)

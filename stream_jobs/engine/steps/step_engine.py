@@ -28,6 +28,7 @@ from lake.derived.stored_tables import ERROR_CHARACTERS_MAX
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from stream_jobs.engine.sql_engine import DEFAULT_LIMITS
+from stream_jobs.jobs.error_log import ErrorLog, StepError, ThrottledErrorLog
 from stream_jobs.jobs.failing_steps import FailingSteps
 
 from .pauses import is_paused
@@ -41,7 +42,6 @@ __all__ = ["StepEngine", "find_step_owner"]
 
 _log = logging.getLogger("edgewater.worker")
 
-_LOG_INTERVAL_S = 10.0
 _RETRY_INTERVAL_S = 10.0
 _SNAPSHOT_AGE_MAX_S = 1.0
 
@@ -75,6 +75,7 @@ class StepEngine:
         retention_s: Mapping[str, int] | None = None,
         limits: QueryLimits = DEFAULT_LIMITS,
         commit_delay_max_s: float = 0.0,
+        error_log: ErrorLog | None = None,
     ) -> None:
         self.slots: Collection[int] = range(SLOTS)
         self._lake = lake
@@ -101,7 +102,7 @@ class StepEngine:
         self._errors: dict[str, FailureEntry] = {}
         """Why a step is stopped or gets no checkpoints, by its id."""
         self._stopped: set[str] = set()
-        self._logged_s = float("-inf")
+        self._error_log = error_log or ThrottledErrorLog(clock)
 
     def step(self) -> bool:
         """Give each step one turn. Return True if it is worth calling again at once.
@@ -282,7 +283,7 @@ class StepEngine:
             self._dead_letters += dead_letters
             error = failures[-1].reason.removeprefix(format_step_prefix(step.name))  # The status names the step itself.
             self._failing.record_failure(step.name, dead_letters, error)
-            self._log_error(failures[-1].reason, len(failures))
+            self._error_log.write([StepError(item.reason, item.traceback, item.payload) for item in failures])
         elif has_rows:
             self._failing.record_success(step.name)
 
@@ -303,9 +304,4 @@ class StepEngine:
         at = self._clock.time_us() / 1e6
         self._errors[step.id] = {"step": step.name, "batches": 0, "last_error": error, "at": at}
         if not is_repeated:
-            self._log_error(error)
-
-    def _log_error(self, error: str, times: int = 1) -> None:
-        if self._clock.monotonic_s() >= self._logged_s + _LOG_INTERVAL_S:
-            self._logged_s = self._clock.monotonic_s()
-            _log.warning("%s%s", error, f" ({times} times)" if times > 1 else "")
+            self._error_log.write([StepError(error)])
