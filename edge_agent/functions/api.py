@@ -421,7 +421,7 @@ def child(name: str, result: object) -> ChildResult:
     """
     if isinstance(result, Iterator):
         result = snapshot_rows(result, CALL_ROWS_MAX)  # A generator's body is user code, so it runs within the call.
-    elif type(result) in (list, tuple):
+    elif type(result) is list or type(result) is tuple:
         result = type(result)(map(snapshot_row, result))
     else:
         result = snapshot_row(result)

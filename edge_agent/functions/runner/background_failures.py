@@ -51,7 +51,8 @@ class BackgroundFailures:
         """Install the hook for the exceptions of threads. Call this before the user's file runs."""
         # Importing `threading` would make each process larger. When a file imports it, it takes its hook from this
         # private name. test_background_failures.py fails on a Python that does otherwise.
-        module, name = _thread, "_excepthook"
+        module: object = _thread
+        name = "_excepthook"
         if "threading" in sys.modules or not hasattr(module, name):
             import threading
 
