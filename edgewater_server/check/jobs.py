@@ -18,12 +18,12 @@ from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
 from lake.derived.catalog_listing import list_entries
 from lake.names.references import Kind, Reference
-from lake.query.views.saved_queries import lint_query
 from stream_jobs.engine.registration import plan_registration, register_job
+from stream_jobs.engine.stopped_tables import predict_stopped_tables
 from stream_jobs.engine.table_zones import describe_other_zones
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.jobs.local_days import lint_local_days
+from stream_jobs.jobs.queries import lint_queries
 from stream_jobs.jobs.step_inputs import describe_steps_without_rows
 from stream_jobs.worker.reporting.job_names import list_batch_step_inputs, list_job_query_references, list_step_inputs
 
@@ -40,6 +40,9 @@ class CheckedJobs:
     findings: Findings = field(default_factory=Findings)
     locations: dict[str, str] = field(default_factory=dict)
     """Where each job is defined, by its name."""
+    query_locations: dict[str, str] = field(default_factory=dict)
+    entries: list[CatalogEntry] = field(default_factory=list)
+    """The catalog entries of the jobs that the project's lake would accept."""
     tables: set[str] = field(default_factory=set)
     references: list[tuple[Reference, str]] = field(default_factory=list)
     """The tables, streams and readings that the jobs read, each with the place that names it."""
@@ -69,6 +72,10 @@ def check_jobs(
                 jobs = run_isolated(f"{__name__}:check_job", arguments, CheckedJobs, file)
             except StopError as error:
                 jobs.findings.errors.append(str(error))
+
+    if lake is not None:
+        with jobs.findings.recording_error():
+            jobs.findings.warnings += _describe_stopped_tables(jobs, retention_s, lake)
 
     jobs.findings.loaded["jobs"] = list(jobs.locations)
     return jobs
@@ -107,17 +114,17 @@ def check_job(
         else:
             change = _plan_on_lake(job, retention_s, lake)
             catalog = change.entries
+            jobs.entries += [entry for entry in catalog if entry.job_name == job.name]
             warnings = change.warnings + describe_other_zones(job, catalog)
         findings.warnings += [f"{location}: {warning}" for warning in warnings]
 
     jobs.references += [(reference, location) for reference in (*list_step_inputs(job), *list_batch_step_inputs(job))]
     for name, query in job.queries.items():
         query_location = f"{file}:{query.line}"
-        findings.warnings += [f"{query_location}: {name}: {warning}" for warning in lint_query(name, query.text)]
+        jobs.query_locations[name] = query_location
         references = list_job_query_references(job.name, [query.text])
         jobs.references += [(reference, query_location) for reference in references]
-    for name, warning in lint_local_days(job, catalog).items():
-        findings.warnings.append(f"{file}:{job.queries[name].line}: {name}: {warning}")
+    findings.warnings += [f"{file}:{line}: {warning}" for line, warning in lint_queries(job, catalog)]
     return jobs
 
 
@@ -128,6 +135,21 @@ def _plan_on_lake(job: Job, retention_s: Mapping[str, int], lake: str) -> Catalo
         change = CatalogChange(snapshot, list_entries(snapshot))
         plan_registration(change, job, retention_s)
     return change
+
+
+def _describe_stopped_tables(jobs: CheckedJobs, retention_s: Mapping[str, int], lake: str) -> list[str]:
+    """Return a warning for each table that will stop, even if its job runs outside of this project."""
+    accepted = {entry.job for entry in jobs.entries}
+    with open_commits(lake) as commits:
+        snapshot = commits.snapshot(merged=False)
+        others = [entry for entry in list_entries(snapshot) if entry.job not in accepted]
+        stopped = predict_stopped_tables(snapshot, [*others, *jobs.entries], retention_s)
+
+    warnings = []
+    for table in stopped:
+        location = jobs.query_locations.get(table.entry.name) or jobs.locations.get(table.entry.job_name, lake)
+        warnings.append(f"{location}: {table.describe()}")
+    return warnings
 
 
 def _locate_job(file: Path) -> str:

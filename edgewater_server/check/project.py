@@ -66,6 +66,8 @@ def check_project(options: UpOptions) -> Findings:
         with findings.recording_error():
             findings.add(run_isolated("edgewater_server.check.alarms:check_alarms", arguments, Findings, file))
     if lake is not None:
+        with findings.recording_error(settings.locate("worker", "retention")), open_commits(lake) as commits:
+            commits.check_retention(settings.retention_s)
         with findings.recording_error():
             findings.warnings += _describe_unmatched_names(lake, settings, jobs)
     return findings

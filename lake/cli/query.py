@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from edgewater.errors import RejectError, StopError, quote_value
+from edgewater.errors import EdgewaterError, RejectError, StopError, quote_value
 from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from lake.cli.query_source import add_sign_in_options, take_selected_snapshot
@@ -134,6 +134,22 @@ def _run_query(arguments: argparse.Namespace) -> None:
 
     if result.note:
         print(f"note: {result.note}", file=sys.stderr)
+    _warn_of_row_order(snapshot, sql)
+
+
+def _warn_of_row_order(snapshot: Snapshot, sql: str) -> None:
+    from lake.query.views.query_lint import lint_row_order
+    from lake.query.views.saved_queries import JOB_TABLES, load_saved_queries
+
+    views = {}
+    if JOB_TABLES in snapshot.tables:
+        try:
+            views = load_saved_queries(snapshot.query(f"FROM {JOB_TABLES}").arrow())
+        except EdgewaterError as error:  # The result has been written, so the command must not fail.
+            print(f"note: the views of jobs were not checked for mistakes: {error}", file=sys.stderr)
+
+    for warning in lint_row_order(sql, views):
+        print(f"warning: {warning}", file=sys.stderr)
 
 
 def _choose_timezone(arguments: argparse.Namespace) -> str | None:

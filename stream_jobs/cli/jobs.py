@@ -139,12 +139,14 @@ def _check_against_lake(job: Job, directory: str) -> tuple[InternalSnapshot, lis
     from lake.derived.catalog_listing import list_entries
     from lake.location import locate_lake
     from stream_jobs.engine.registration import plan_registration
+    from stream_jobs.engine.stopped_tables import predict_stopped_tables
     from stream_jobs.engine.table_zones import describe_other_zones
 
     snapshot = open_commits(locate_lake(Path(directory)) or directory).snapshot(merged=False)
     change = CatalogChange(snapshot, list_entries(snapshot))
     plan_registration(change, job, {})
-    return snapshot, change.warnings + describe_other_zones(job, change.entries)
+    stopped = [table.describe() for table in predict_stopped_tables(snapshot, change.entries)]
+    return snapshot, change.warnings + describe_other_zones(job, change.entries) + stopped
 
 
 def _describe_job(job: Job, snapshot: InternalSnapshot | None = None) -> list[str]:
@@ -186,12 +188,10 @@ def _find_line(function: object) -> str:
 
 def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
     from lake.derived.status import describe_freshness, describe_refresh
-    from lake.query.views.saved_queries import lint_query
     from stream_jobs.engine.final_definitions import describe_final
     from stream_jobs.engine.steps.status import QUERIES_SEE, describe_step_refresh
     from stream_jobs.engine.table_status import VIEW_STATUS
-    from stream_jobs.jobs.local_days import lint_local_days
-    from stream_jobs.jobs.queries import check_queries
+    from stream_jobs.jobs.queries import check_queries, lint_queries
 
     rows = [("table", "kind", "refresh", "queries see")]
     for step in job.stateful_steps:
@@ -207,11 +207,10 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
             rows.append((name, "stored", describe_refresh(plan), describe_freshness(plan)))
         else:
             rows.append((name, "view", VIEW_STATUS.refresh, VIEW_STATUS.queries_see))
-        notes += [f"warning: line {query.line}: {name}: {warning}" for warning in lint_query(name, query.text)]
         if plan is not None and (missing := [table for table in plan.missing if table not in job.queries]):
             notes.append(f"note: the columns of {', '.join(missing)} are not known, so the plan of {name} may change")
-    for name, warning in lint_local_days(job, snapshot.catalog if snapshot else ()).items():
-        notes.append(f"warning: line {job.queries[name].line}: {name}: {warning}")
+    for line, warning in lint_queries(job, snapshot.catalog if snapshot else ()):
+        notes.append(f"warning: line {line}: {warning}")
     return [*(f"  {line}" for line in align_columns(rows)), *notes]
 
 

@@ -29,6 +29,7 @@ from lake.query.syntax.bucket_calls import has_local_buckets
 from lake.query.syntax.sql_parser import name_sql_types
 from lake.query.syntax.syntax_tree import name_macro_inputs
 from lake.query.views.all_readings_view import READINGS_ALL
+from lake.query.views.query_lint import lint_query
 from lake.query.views.saved_queries import check_query, find_referenced_tables
 from lake.query.views.view_zones import view_differs_in_zone
 from lake.query.views.wide_view import WIDE
@@ -41,6 +42,7 @@ from stream_jobs.engine.final_plans import FinalPlan, plan_final_query
 
 from .arrow_columns import PROVENANCE, get_arrow_type
 from .job import Job
+from .local_days import lint_local_days
 
 __all__ = [
     "LATE_SUFFIX",
@@ -48,6 +50,7 @@ __all__ = [
     "JobQueryError",
     "QueryChecker",
     "check_queries",
+    "lint_queries",
 ]
 
 LATE_SUFFIX = "_late"
@@ -89,6 +92,16 @@ def check_queries(job: Job, snapshot: InternalSnapshot | None = None) -> dict[st
     return checker.checked
 
 
+def lint_queries(job: Job, catalog: Iterable[CatalogEntry]) -> list[tuple[int, str]]:
+    """Return the line and a warning for each probable mistake. `catalog` has the zones of existing tables."""
+    warnings = []
+    for name, query in job.queries.items():
+        warnings += [(query.line, f"{name}: {warning}") for warning in lint_query(name, query.text)]
+    for name, warning in lint_local_days(job, catalog).items():
+        warnings.append((job.queries[name].line, f"{name}: {warning}"))
+    return warnings
+
+
 class QueryChecker:
     """Checks the queries of one job in order, on empty tables that have the columns of their inputs.
 
@@ -106,6 +119,8 @@ class QueryChecker:
         self._fixed = {*BUILTIN_TABLES, *self._declared}
         """The inputs whose columns are all known. Others, such as `wide`, get columns when devices send them."""
         self.checked: dict[str, CheckedQuery] = {}
+        self.faults: dict[str, str] = {}
+        """The errors that were tolerated, by the name of their query."""
 
     def check_all(self, accepted: Collection[str] = ()) -> None:
         """Fill in `checked`, or raise JobQueryError. The faults of the `accepted` queries are left to the engine."""
@@ -116,6 +131,7 @@ class QueryChecker:
                 if name not in accepted:
                     raise JobQueryError(name, f"{name}: {error}".replace(f"{name}: {name}: ", f"{name}: ")) from None
                 self.checked[name] = CheckedQuery()
+                self.faults[name] = str(error)
 
     def plan(self, table: str, query: str, timezone: str) -> Plan:
         """Plan a query over the tables checked so far. Raise RejectError if its results could not be stored."""
@@ -162,6 +178,7 @@ class QueryChecker:
                 raise
             schema = None
             self._fixed.discard(name)
+            self.faults[name] = str(error)
         if plan is not None and schema is not None:
             schema = arrow_schema(find_storable_columns(schema, name))
         if query.final_s is not None:

@@ -36,7 +36,6 @@ __all__ = [
     "check_query",
     "find_referenced_tables",
     "find_required_queries",
-    "lint_query",
     "list_table_names",
     "load_saved_queries",
     "parse_query",
@@ -119,21 +118,6 @@ def check_query(table: str, query: str) -> None:
             is_random = "random" in name or "uuid" in name
             advice = HASH_ADVICE if is_random else "use ts, or received_at for when the row came"
             raise RejectError(f"{table}: {call} is not deterministic; {advice}")
-
-
-def lint_query(table: str, query: str) -> list[str]:
-    """Return a warning, with a fix, for each construct in `query` that is probably a mistake."""
-    warnings = []
-    for node in walk_syntax_tree(parse_query(table, query)):
-        name = node.get("function_name")
-        if node.get("class") == "WINDOW":
-            if node["orders"] and not node["partitions"]:
-                warnings.append(f"{name}() OVER (ORDER BY ...) mixes all devices; add PARTITION BY device, name")
-        elif name in ("first", "last", "list", "string_agg") and not node["order_bys"]["orders"]:
-            warnings.append(f"{name}() depends on which row came first; write {name}(... ORDER BY ts)")
-        elif name == "approx_quantile":
-            warnings.append("approx_quantile() depends on which row came first; write approx_percentile(value, 0.95)")
-    return warnings
 
 
 def find_referenced_tables(table: str, query: str) -> list[str]:

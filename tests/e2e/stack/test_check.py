@@ -12,7 +12,9 @@ import pytest
 from edgewater.errors import StopError
 from edgewater_server.check import isolation
 from lake.commits import open_commits
+from stream_jobs.engine.registration import register_job
 from tests.support.data.damaged_lake import append_readings
+from tests.support.data.registered_jobs import HOURLY, build_job
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.running_stack import RunningStack
@@ -246,6 +248,45 @@ def test_job_that_only_the_existing_lake_refuses_is_an_error():
 
     assert status == 1
     assert lines[-2].startswith("error: hot.sql:1: job hot is refused: the lake has a table hot with rows of its own")
+
+
+def test_retention_that_will_stop_an_unchanged_table_is_a_warning_at_its_query():
+    monthly = HOURLY.replace("1 hour", "30 days")
+    with open_commits("edgewater-data/lake", create=True) as lake:
+        append_readings(lake, "pi4")
+        register_job(lake, build_job("heat", months=monthly))
+    job = f"from edgewater import Job\n\njob = Job('heat')\njob.sql('months', {monthly!r}, stored=True)\n"
+    write_project({"heat.py": job}, "[worker]\nretention = 'readings=30d'\n")
+    before = read_tree(".")
+
+    status, lines = check()
+
+    assert lines[-2].startswith("warning: heat.py:4: table months of job heat will stop: retention deletes rows")
+    assert (status, lines[-1]) == (0, "no errors, 1 warning")
+    assert read_tree(".") == before
+
+
+def test_retention_that_the_worker_refuses_for_a_view_of_minutes_is_an_error():
+    open_commits("edgewater-data/lake", create=True).close()
+    assert run(edgewater("lake", "minutes", "view")).returncode == 0
+    write_project({}, "[worker]\nretention = 'readings=30d'\n")
+
+    status, lines = check()
+
+    assert status == 1
+    assert lines[-2].startswith("error: edgewater.toml:4: retention would keep readings_1m longer")
+
+
+def test_job_logs_the_warnings_of_check_when_it_starts():
+    open_commits("edgewater-data/lake", create=True).close()
+    Path("usage.sql").write_text("SELECT last(value) AS kwh FROM readings")
+    warning = "usage.sql:1: usage: last() depends on which row came first"
+
+    done = run(edgewater("jobs", "run", "usage.sql"))
+
+    assert done.returncode == 0, done.stderr
+    assert warning in done.stderr
+    assert warning in check("usage.sql")[1][-2]
 
 
 def test_folder_without_a_project_fails():

@@ -12,7 +12,7 @@ from edgewater import Job
 from edgewater.system.clock import SystemClock
 from edgewater.testing import JobKit
 from lake.commits import open_commits
-from lake.query.views.saved_queries import lint_query
+from lake.query.views.query_lint import lint_query
 from lake.tables.staging import PositionUpdate
 from stream_jobs.engine.watermark import WatermarkTracker
 from stream_jobs.jobs.queries import JobQueryError, check_queries
