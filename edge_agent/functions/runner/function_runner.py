@@ -16,24 +16,20 @@ restarts it.
 
 from __future__ import annotations
 
-import _thread
 import os
+import threading
 import time
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterator
 
 from edge_agent.functions.ipc_messages import (
-    TEXT_CHARACTERS_MAX,
     AgentChannel,
     BatchAck,
     CallLocation,
     CallOnce,
-    CallTimeout,
-    CounterReport,
     FlushInterval,
     FunctionBatch,
-    FunctionFailure,
     ImmediateStreams,
     InputAck,
     Load,
@@ -41,28 +37,23 @@ from edge_agent.functions.ipc_messages import (
     Stopped,
     StreamInput,
     TopicInput,
-    ValueWarning,
 )
 from edge_agent.functions.loader import FunctionModule
-from edge_agent.functions.rows.value_types import TypeCounter
-from edge_agent.functions.tracebacks import TracebackFilter
-from edge_agent.functions.user_errors import format_user_error, locate_error, locate_function
 from edgewater.errors import RejectError
 from edgewater.protocol import call_messages
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import Clock
-from edgewater.text.plurals import count_of
 
 from .background_failures import BackgroundFailures
 from .batch_outbox import BatchOutbox
 from .call_location import locate_coroutine, locate_thread
+from .call_reporter import REPORT_INTERVAL_S, CallReporter
 from .invocation import FunctionInvoker
 from .long_calls import LONG_CALL_S, LongCallWatcher
 
-__all__ = ["INPUTS_IN_FLIGHT_MAX", "REPORT_INTERVAL_S", "FunctionRunner"]
+__all__ = ["INPUTS_IN_FLIGHT_MAX", "FunctionRunner"]
 
 INPUTS_IN_FLIGHT_MAX = 16
-REPORT_INTERVAL_S = 1.0
 _LAST_YIELD_S = 0.5
 """After Stop, how long a `@continuous` function has to reach a `yield`, at which it can be closed in order."""
 _KILL_WAIT_S = 60.0
@@ -85,7 +76,6 @@ class FunctionRunner:
     ) -> None:
         self.name, declared = program.get_function(load.name)
         self._path = load.path
-        self._call = declared.call
         self._background = background or BackgroundFailures()
         self._invoker = FunctionInvoker(
             self.name,
@@ -102,29 +92,18 @@ class FunctionRunner:
 
         self._channel = channel
         self._clock = clock
-        self._main_thread = _thread.get_ident()
+        self._main_thread = threading.get_ident()
         self._inputs: deque[TopicInput | StreamInput | call_messages.Call] = deque()
         self._outbox = BatchOutbox(channel, clock)
         self._immediate_streams: frozenset[str] = frozenset()
         """The streams that the agent has last named. The invoker adopts them between calls."""
 
-        # Each module that a forked process uses costs it copied pages, so what it may never need is created late.
-        self._type_counter: TypeCounter | None = None
-        if load.deployed:
-            self._type_counter = TypeCounter()
-            self._invoker.value_warnings.seen_types = set()
-        self._calls_with_left_out = 0
-        self._value_problem = ""
+        self._reporter = CallReporter(
+            channel, load, declared, clock, invoker=self._invoker, outbox=self._outbox, background=self._background
+        )
         self._stopping = False
         self._is_restart = False
         self._stop_received_s = float("inf")
-        self._failed = 0
-        self._succeeded = 0
-        self._timer_failures = 0
-        self._failing = declared.declaration.continuous  # An earlier process's error stands until the first `yield`.
-        self._tracebacks: TracebackFilter | None = None
-        self._failure_reported_s = float("-inf")
-        self._report_at_s = clock.monotonic_s() + REPORT_INTERVAL_S
 
         self._watcher = LongCallWatcher(
             clock,
@@ -134,10 +113,6 @@ class FunctionRunner:
             timeout_s=declared.declaration.timeout_s,
             on_timeout=self._report_timeout,
         )
-
-    @property
-    def _location(self) -> str:
-        return locate_function(self._path, self._call)
 
     def run(self) -> None:
         """Run until Stop, then send the buffered rows. Raise EOFError or OSError if the agent is gone."""
@@ -160,7 +135,7 @@ class FunctionRunner:
         invoker = self._invoker
         while not (self._stopping or invoker.has_ended):
             now_s = self._clock.monotonic_s()
-            timeout_s = 0.0 if self._inputs else min(invoker.due_s, self._report_at_s) - now_s
+            timeout_s = 0.0 if self._inputs else min(invoker.due_s, self._reporter.report_at_s) - now_s
             self._wait_for_message(timeout_s)
             self._adopt_immediate_streams()
             self._check_background()
@@ -183,7 +158,7 @@ class FunctionRunner:
             if now_s >= invoker.flush_at_s:
                 self.flush()
             self._outbox.send_due()
-            self._report_counters_if_due()  # The agent takes a long silence for a call that hangs.
+            self._reporter.report_counters_if_due()  # The agent takes a long silence for a call that hangs.
 
     def _wait_for_message(self, timeout_s: float) -> None:
         """Receive a message in the main thread, and run the function's tasks until it arrives."""
@@ -197,21 +172,12 @@ class FunctionRunner:
     def _check_background(self) -> None:
         """Report the failures of threads and tasks, and stop for a restart if the function accepts one."""
         problem_before = self._background.problem
-        self._report_background()
+        self._reporter.report_background()
         if self._background.problem != problem_before:
-            self._report_counters()  # The agent adds its advice to the error when it has this report.
+            self._reporter.report_counters()  # The agent adds its advice to the error when it has this report.
 
         if self._background.problem and self._invoker.declaration.accepts_restarts and not self._once:
             self._begin_stop(is_restart=True)
-
-    def _report_background(self) -> None:
-        self._background.report(self._channel, self._path, self._clock.monotonic_s())
-
-    def _report_background_before_exit(self) -> None:
-        """Report a failed task without waiting for another call, because it may be why this call has failed."""
-        if self._invoker.loop is not None:
-            self._invoker.loop.collect_failures_older_than(0.0)
-        self._report_background()
 
     def _begin_stop(self, *, is_restart: bool) -> None:
         if self._stopping and is_restart:
@@ -242,7 +208,7 @@ class FunctionRunner:
             return
 
         self._check_background()
-        self._report_counters_if_due()
+        self._reporter.report_counters_if_due()
         if self._clock.monotonic_s() >= self._stop_received_s + _LAST_YIELD_S and self._watcher.is_in_call:
             self._send_everything()
             if not self._outbox.held_rows or self._watcher.is_in_call:
@@ -257,7 +223,7 @@ class FunctionRunner:
         if may_wait_long and self._watcher.is_in_call:
             if self._invoker.loop is not None:
                 self._invoker.loop.collect_failures_older_than(_UNRETRIEVED_MAX_S)
-            self._report_background()
+            self._reporter.report_background()
 
     def _locate_call(self) -> str:
         return locate_thread(self._main_thread, self._path) or locate_coroutine(self._invoker.awaited, self._path)
@@ -269,11 +235,7 @@ class FunctionRunner:
         if not self._watcher.is_in_call:
             return  # The call has returned while the earlier rows waited for the spool.
 
-        self._failed += 1
-        self._failing = True
-        self._report_background_before_exit()
-        self._report_counters(has_timed_out=True)
-        self._channel.send(CallTimeout(place))
+        self._reporter.report_timeout(place)
         while True:
             time.sleep(_KILL_WAIT_S)  # The agent kills the process group. Until then no other call may start.
 
@@ -322,15 +284,15 @@ class FunctionRunner:
                 for batch in (*full_batches, *invoker.flush())
             ]
         except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
-            self._report_failure(error)
+            self._reporter.report_failure(error)
             reason = f"{self.name} raised {type(error).__name__}; see the device's log for details"
             self._channel.send(call_messages.error_reply(call.id, "done", 500, reason))
             return
 
-        self._record_success()
+        self._reporter.record_success()
         self._send_copies()
         self._send_batches(iter(batches))
-        self._account_for_values(left_out)
+        self._reporter.account_for_values(left_out)
 
         reply = call_messages.json_reply(call.id, _decode_for_json(batches))
         self._channel.send(call_messages.enforce_reply_limits(reply))
@@ -344,23 +306,13 @@ class FunctionRunner:
         try:
             batches = call()
         except BaseException as error:  # noqa: BLE001 - user code may raise anything, including SystemExit
-            # A new process cannot mend a bad message or an invalid result.
-            if self._invoker.declaration.interval_s and not isinstance(error, RejectError):
-                self._timer_failures += 1
-            if self._invoker.has_ended:
-                self._report_background_before_exit()
-            self._report_failure(error)
+            self._reporter.report_failed_call(error)
             return
 
-        self._record_success()
+        self._reporter.record_success()
         self._send_copies_if_due()
         self._send_batches(batches)
-        self._account_for_values(left_out)
-
-    def _record_success(self) -> None:
-        self._failing = False
-        self._succeeded += 1
-        self._timer_failures = 0
+        self._reporter.account_for_values(left_out)
 
     def _adopt_immediate_streams(self) -> None:
         if self._immediate_streams != self._invoker.immediate_streams:
@@ -385,13 +337,13 @@ class FunctionRunner:
                 is_copied = batch.stream in self._invoker.immediate_streams
                 self._outbox.add(FunctionBatch(batch.stream, batch.rows, batch.body, batch.trace, is_copied))
         except RejectError as error:
-            self._report_failure(error)
+            self._reporter.report_failure(error)
         self._wait_for_outbox()
 
     def _send_everything(self) -> None:
         self._send_copies()
         self.flush()
-        self._report_counters()
+        self._reporter.report_counters()
 
     def _wait_for_outbox(self) -> None:
         """Wait until the batches are sent. A function that must keep running holds or drops them instead."""
@@ -403,7 +355,7 @@ class FunctionRunner:
                 if not outbox.is_full:
                     return
 
-            if _thread.get_ident() == self._main_thread:
+            if threading.get_ident() == self._main_thread:
                 self._wait_for_message(REPORT_INTERVAL_S)
             elif self._watcher.is_in_call:
                 self._receive(REPORT_INTERVAL_S)
@@ -412,7 +364,7 @@ class FunctionRunner:
 
             outbox.send_due()
             if outbox.held_rows:
-                self._report_counters()
+                self._reporter.report_counters()
 
     @property
     def _must_keep_running(self) -> bool:
@@ -423,7 +375,7 @@ class FunctionRunner:
         if isinstance(message, BatchAck):
             self._outbox.record_ack()
             if message.refused:
-                self._report_failure(RejectError(message.refused))
+                self._reporter.report_failure(RejectError(message.refused))
         elif isinstance(message, (TopicInput, StreamInput, call_messages.Call)):
             self._inputs.append(message)
         elif isinstance(message, ImmediateStreams):
@@ -435,82 +387,6 @@ class FunctionRunner:
         elif isinstance(message, Stop):
             self._begin_stop(is_restart=message.is_restart)
         return message is not None
-
-    def _account_for_values(self, left_out_before: int) -> None:
-        value_warnings = self._invoker.value_warnings
-        if self._type_counter is not None and value_warnings.seen_types:
-            self._type_counter.record_call(value_warnings.seen_types)
-            value_warnings.seen_types.clear()
-
-        self._value_problem = value_warnings.lasting_problem[:TEXT_CHARACTERS_MAX]
-        if value_warnings.dropped_count > left_out_before:
-            self._calls_with_left_out += 1
-            values = count_of(value_warnings.dropped_count, "value")
-            problem = f"{values} left out; the last: {value_warnings.last_reason}"
-            self._value_problem = problem[:TEXT_CHARACTERS_MAX]
-
-        for text in value_warnings.pop_pending():
-            self._channel.send(ValueWarning(text[:TEXT_CHARACTERS_MAX], self._location))
-
-    def _report_failure(self, error: BaseException) -> None:
-        self._failed += 1
-        self._failing = True
-        now_s = self._clock.monotonic_s()
-        self._tracebacks = self._tracebacks or TracebackFilter(self._path)
-        traceback = self._tracebacks.format_if_new(error)
-        if traceback or now_s - self._failure_reported_s >= REPORT_INTERVAL_S or self._invoker.has_ended:
-            self._failure_reported_s = now_s
-            place = locate_error(error, self._path, self._location)
-            self._channel.send(
-                FunctionFailure(loading=False, text=format_user_error(error), place=place, traceback=traceback)
-            )
-
-    def _report_counters_if_due(self) -> None:
-        if self._clock.monotonic_s() >= self._report_at_s:
-            self._report_counters()
-
-    def _report_counters(self, *, has_timed_out: bool = False) -> None:
-        self._report_background()
-        invoker = self._invoker
-        outbox = self._outbox
-        buffered = outbox.held_rows + invoker.buffered_rows
-        trouble = self._value_problem
-        if outbox.lost_rows and outbox.held_rows:
-            trouble = (
-                f"the spool is full, and the function keeps running for an immediate reader: "
-                f"{count_of(outbox.lost_rows, 'row')} lost"
-            )
-
-        calls = invoker.calls
-        missed = invoker.missed_by_now
-        if has_timed_out:
-            # A timeout is one failed call. The calls that it has delayed must not count against a revision again.
-            missed = invoker.missed
-            calls += invoker.declaration.continuous  # A generator's call is otherwise counted at its `yield`.
-
-        self._report_at_s = self._clock.monotonic_s() + REPORT_INTERVAL_S
-        self._channel.send(
-            CounterReport(
-                calls,
-                self._failed + self._background.count,
-                missed,
-                self._failing,
-                held=buffered if outbox.held_rows else 0,
-                left_out=invoker.value_warnings.dropped_count,
-                trouble=trouble,
-                buffered=buffered,
-                calls_with_rows=invoker.calls_with_rows,
-                rows=invoker.rows,
-                hint="; ".join(invoker.value_warnings.hints.values()),
-                lost=outbox.lost_rows,
-                calls_with_left_out=self._calls_with_left_out,
-                left_out_reason=invoker.value_warnings.last_reason[:TEXT_CHARACTERS_MAX],
-                new_types={} if self._type_counter is None else self._type_counter.pop_counts(),
-                succeeded=self._succeeded,
-                timer_failures=self._timer_failures,
-                background_error=self._background.problem,
-            )
-        )
 
 
 def _decode_for_json(batches: list[FunctionBatch]) -> list[dict[str, object]]:

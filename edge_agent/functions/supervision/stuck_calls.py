@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from edge_agent.functions.runner.function_runner import REPORT_INTERVAL_S
+from edge_agent.functions.runner.call_reporter import REPORT_INTERVAL_S
 from edge_agent.functions.runner.long_calls import LOCATE_INTERVAL_S
 
 from .deployed_sources import HUNG_AFTER_S
