@@ -16,10 +16,10 @@ violates the protocol is killed without a reply.
 
 from __future__ import annotations
 
-import _thread
 import select
 import socket
 import struct
+import threading
 from typing import Any, TypeAlias
 
 import msgspec
@@ -360,7 +360,7 @@ class AgentChannel:
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
-        self._send_lock = _thread.allocate_lock()  # `threading` would make each forked process larger
+        self._send_lock = threading.Lock()
         self._reader = FrameReader()
         self._received: list[FromAgent] = []
         self.descriptors: list[int] = []

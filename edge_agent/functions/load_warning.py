@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-import sys
+import threading
 
 __all__ = ["describe_load_effects"]
 
@@ -27,7 +27,7 @@ def describe_load_effects(path: str, function_count: int) -> str:
         return ""
 
     effects = []
-    if _has_other_thread():
+    if threading.active_count() > 1:
         effects.append("starts a thread")
     if device := _find_open_device():
         effects.append(f"opens {device[:_NAME_CHARACTERS_MAX]}")
@@ -38,11 +38,6 @@ def describe_load_effects(path: str, function_count: int) -> str:
         f"{os.path.basename(path)} {' and '.join(effects)} as it loads, once for each of its {function_count} "
         "functions, whose processes may take each other's input; move that into the function that needs it"
     )
-
-
-def _has_other_thread() -> bool:
-    threading = sys.modules.get("threading")  # Importing it would cost each process memory.
-    return threading is not None and threading.active_count() > 1
 
 
 def _find_open_device() -> str:

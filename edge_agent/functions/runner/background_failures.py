@@ -10,18 +10,13 @@ exceptions of its threads itself.
 
 from __future__ import annotations
 
-import _thread
 import os
-import sys
+import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from edge_agent.functions.ipc_messages import TEXT_CHARACTERS_MAX, AgentChannel, FunctionFailure
 from edge_agent.functions.tracebacks import TracebackFilter
 from edge_agent.functions.user_errors import format_user_error, locate_error
-
-if TYPE_CHECKING:
-    import threading
 
 __all__ = ["BackgroundFailures"]
 
@@ -49,15 +44,7 @@ class BackgroundFailures:
 
     def watch_threads(self) -> None:
         """Install the hook for the exceptions of threads. Call this before the user's file runs."""
-        # Importing `threading` would make each process larger. When a file imports it, it takes its hook from this
-        # private name. test_background_failures.py fails on a Python that does otherwise.
-        module: object = _thread
-        name = "_excepthook"
-        if "threading" in sys.modules or not hasattr(module, name):
-            import threading
-
-            module, name = threading, "excepthook"
-        print_exception = getattr(module, name)
+        print_exception = threading.excepthook
 
         def record_exception(arguments: threading.ExceptHookArgs) -> None:
             if arguments.exc_value is not None:
@@ -65,7 +52,7 @@ class BackgroundFailures:
             if self._reporting_pid != os.getpid():
                 print_exception(arguments)  # The file may never finish loading, or this is a process that it forked.
 
-        setattr(module, name, record_exception)
+        threading.excepthook = record_exception
 
     def stop_printing(self) -> None:
         """Leave the tracebacks of this process to `report()`, which is called regularly from now on."""

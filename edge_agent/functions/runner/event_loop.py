@@ -11,8 +11,8 @@ Limits: at most _SUSPECTS_MAX tasks with an unretrieved exception are watched at
 
 from __future__ import annotations
 
-import _thread
 import asyncio
+import threading
 import weakref
 from collections.abc import Coroutine
 from functools import partial
@@ -55,7 +55,7 @@ class FunctionLoop:
         self._loop = self._runner.get_loop()
         self._call_number = 0
         self._suspects: list[_Suspect] = []
-        self._suspects_lock = _thread.allocate_lock()
+        self._suspects_lock = threading.Lock()
         self._task_exit: SystemExit | None = None
 
         if failures is not None:

@@ -14,7 +14,7 @@ the timeout (`stuck_calls.py`).
 
 from __future__ import annotations
 
-import _thread  # `threading` would make each forked process larger.
+import _thread  # The watcher must not appear among the user's threads.
 from collections.abc import Callable
 
 from edgewater.system.clock import Clock

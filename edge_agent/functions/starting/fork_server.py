@@ -38,7 +38,7 @@ FORK_REPLY = struct.Struct("<i")
 _PRELOADED = ("datetime", "json")
 """Modules that functions commonly import, in addition to the imports of `child_main.py`.
 
-`logging`, `threading` and `random` are left out: their after-fork hooks unshare 0.5 MB in each child (measured).
+`logging` and `random` are left out, because their after-fork hooks make each child copy pages.
 """
 
 

@@ -8,8 +8,6 @@ from edge_agent.functions.supervision.process_handle import RESTART_MAX_S
 from edge_agent.functions.supervision.restart_policy import TIMEOUT_ADVICE
 
 THREAD = """\
-import sys
-assert "threading" not in sys.modules, "it would make every plain function larger"
 import threading
 def read():
     block("thread")

@@ -197,8 +197,8 @@ def test_every_start_forks_from_the_same_fork_server(warm: ForkServerClient, rec
     record_property("function start, median, ms", 1000 * sorted(times)[5])
 
 
-def test_each_additional_function_uses_about_2_mb_of_private_memory(tmp_path: Path, warm: ForkServerClient) -> None:
-    """The measured range is 2.0 to 2.15 MB, against 10 MB for a new interpreter."""
+def test_each_additional_function_uses_little_private_memory(tmp_path: Path, warm: ForkServerClient) -> None:
+    """The measured range is 2.4 to 2.5 MB, of which `threading` takes 0.2, against 10 MB for a new interpreter."""
     for name in ("one", "two", "three"):
         (tmp_path / f"{name}.py").write_text(TANK.replace("tank", name))
     supervisor, batches = supervised(warm, *(tmp_path / f"{name}.py" for name in ("one", "two", "three")))
@@ -206,7 +206,7 @@ def test_each_additional_function_uses_about_2_mb_of_private_memory(tmp_path: Pa
     text = Path(f"/proc/{supervisor.describe_functions()[2]['pid']}/smaps_rollup").read_text()
     fields = dict(re.findall(r"^(\w+):\s+(\d+) kB", text, re.MULTILINE))
     supervisor.close()
-    assert (int(fields["Private_Clean"]) + int(fields["Private_Dirty"])) * 1024 < 2_300_000
+    assert (int(fields["Private_Clean"]) + int(fields["Private_Dirty"])) * 1024 < 2_600_000
 
 
 def test_file_that_never_finishes_loading_is_killed_with_a_hint(
