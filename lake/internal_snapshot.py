@@ -27,9 +27,11 @@ from lake.timestamps import parse_timestamp
 if TYPE_CHECKING:
     from threading import Event
 
+    from lake.derived.catalog import CatalogEntry
     from lake.derived.merged_table import MergedTable
     from lake.query.engine import QueryLimits, QueryParameters, Relation, ResultStream
     from lake.query.result import Result
+    from lake.query.views.saved_queries import SavedQuery
     from lake.uncommitted_rows import UncommittedBatch
 
 __all__ = ["InternalSnapshot", "MergedViews", "PreparedQuery", "QueryPlanner", "Table"]
@@ -100,6 +102,20 @@ class InternalSnapshot(SnapshotFiles):
         return InternalSnapshot(
             self._storage, self.transaction, self._tables, self._shared_cache, (), self._tracking, planner=self.planner
         )
+
+    def with_catalog(self, entries: Iterable[CatalogEntry]) -> InternalSnapshot:
+        """Return this snapshot with the definitions and views of a catalog that is not committed yet."""
+        snapshot = _SnapshotWithCatalog(
+            self._storage,
+            self.transaction,
+            self._tables,
+            self._shared_cache,
+            self._uncommitted,
+            self._tracking,
+            planner=self.planner,
+        )
+        snapshot.entries = tuple(entries)
+        return snapshot
 
     def find_uncommitted_batches(self, positions: Collection[tuple[str, int]]) -> list[UncommittedBatch]:
         """Return the uncommitted batches that advance one of these consumer positions."""
@@ -224,6 +240,21 @@ class InternalSnapshot(SnapshotFiles):
         if self._merger is None:
             self._merger = self.planner.create_merger(self)
         return self._merger.find_required(text)
+
+
+class _SnapshotWithCatalog(InternalSnapshot):
+    entries: tuple[CatalogEntry, ...]
+
+    @property
+    def catalog(self) -> tuple[CatalogEntry, ...]:
+        return self.entries
+
+    @property
+    def saved_queries(self) -> dict[str, SavedQuery]:
+        from lake.query.views.saved_queries import SavedQuery
+
+        views = [entry for entry in self.entries if entry.kind == "view"]
+        return {view.name: SavedQuery(view.name, view.query, view.job_name, view.reads) for view in views}
 
 
 class Table:

@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,11 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from lake.commits import Commits
-    from stream_jobs.engine.steps.rerun import LetterChanges
+    from lake.derived.catalog import CatalogEntry
+    from lake.derived.catalog_change import CatalogChange
+    from lake.internal_snapshot import InternalSnapshot
+    from stream_jobs.engine.steps.protocol import StepDescription
+    from stream_jobs.engine.steps.rerun import LetterChanges, Rerun
     from stream_jobs.engine.steps.results import Difference
     from stream_jobs.jobs.job import Job
 
@@ -39,7 +43,7 @@ def add_rerun_command(commands: Any, directory: str) -> None:
         help="backfill: reprocess past rows with a changed job",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run the job's stateful and stored steps over all rows in the lake, and replace their previous "
-        "results and dead letters. "
+        "results and dead letters. Nothing is replaced if newly failing rows would cost stored results. "
         "Tables that are defined by SQL queries need no backfill.",
         epilog="examples:\n  edgewater jobs rerun hot.py --diff\n  edgewater jobs rerun hot.py --from 2026-01-01\n",
     )
@@ -47,6 +51,9 @@ def add_rerun_command(commands: Any, directory: str) -> None:
     add_lake_option(rerun, directory)
     rerun.add_argument("--from", dest="since", metavar="TIME", help="keep the results of rows before this time")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
+    rerun.add_argument(
+        "--accept-failures", action="store_true", help="replace the results even if newly failing rows lose theirs"
+    )
     rerun.set_defaults(run=_run_backfill)
 
 
@@ -65,10 +72,7 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
         )
     since = parse_time_option(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
-        if not arguments.diff:
-            register_changed_steps(lake, job)
-        journal = locate_journal(arguments.dir, job.name)
-        letters = rerun_steps(lake, job, journal, since, is_preview=arguments.diff)
+        letters = _judge_and_replace(lake, job, since, arguments)
     if letters.cleared:
         verb = "would be cleared" if arguments.diff else "cleared"
         print(f"{count_of(len(letters.cleared), 'dead letter')} {verb}")
@@ -83,6 +87,85 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _judge_and_replace(lake: Commits, job: Job, since: datetime | None, arguments: argparse.Namespace) -> LetterChanges:
+    """Try the job before it is registered, because an engine replaces all results as soon as it sees a new key."""
+    journal = locate_journal(arguments.dir, job.name)
+    registration = _plan_changed_steps(lake, job)
+    trial = _compute(lake, job, journal, since, None if registration is None else registration.entries)
+    _judge(trial, lake, job, arguments)
+
+    backfill = trial
+    if registration is not None and not arguments.diff:
+        register_changed_steps(lake, job)
+        if registration.edits:
+            journal.unlink()  # The trial has not seen the tables and states that were dropped or migrated.
+        backfill = _compute(lake, job, journal, since, follows_trial=True)
+        if not backfill.is_resumed:
+            trial = backfill
+            _judge(trial, lake, job, arguments)
+
+    _print_changes(trial)
+    for table, columns in trial.list_empty_columns().items():
+        for column in columns:
+            print(f"{table}: column {escape_text(column)} stays in the table, but is empty in all new results")
+
+    letters = trial.compare_letters()
+    _finish(backfill, journal, is_preview=arguments.diff)
+    return letters
+
+
+def _judge(trial: Rerun, lake: Commits, job: Job, arguments: argparse.Namespace) -> None:
+    """Raise StopError if failures that the user has not accepted would cost stored results. A preview only warns."""
+    from stream_jobs.cli.rerun_refusal import can_accept, can_recompute, describe_losses, describe_remedy
+
+    losses = [*trial.find_losses()]
+    if not losses or (arguments.accept_failures and can_accept(losses)):
+        return
+
+    print("\n".join(describe_losses(losses)), file=sys.stderr)
+    may_delete = not arguments.since and can_recompute(lake.snapshot(merged=False), job)
+    remedy = describe_remedy(losses, job.name, may_delete=may_delete)
+    if arguments.diff:
+        print(f"warning: this rerun would be refused; {remedy}", file=sys.stderr)
+        return
+
+    # Resuming would repeat the failures even after their cause, such as a bad row or an outage, is gone.
+    locate_journal(arguments.dir, job.name).unlink()
+    raise StopError(f"nothing was replaced; {remedy}")
+
+
+def _plan_changed_steps(lake: Commits, job: Job) -> CatalogChange | None:
+    """Return what `register_changed_steps()` would commit. Raise StopError if it is refused, or cannot be tried."""
+    from lake.derived.catalog_change import CatalogChange
+    from lake.derived.catalog_listing import list_entries
+    from stream_jobs.engine.registration import plan_registration
+    from stream_jobs.engine.steps.step_input import plan_step_input
+
+    lake.publish()
+    snapshot = lake.snapshot()
+    steps = _list_changed_steps(snapshot, job)
+    if not steps:
+        return None
+
+    change = CatalogChange(snapshot, list_entries(snapshot))
+    plan_registration(change, job, {})
+    for step in steps:
+        missing = plan_step_input(snapshot.with_catalog(change.entries), step).missing
+        if missing and any(table in snapshot.tables and snapshot.rows(table) for table in step.tables):
+            raise StopError(
+                f"nothing was replaced, because step {step.name} needs {', '.join(missing)}, which the lake does not "
+                "have; correct the name, or rerun the job once that has rows"
+            )
+    return change
+
+
+def _list_changed_steps(snapshot: InternalSnapshot, job: Job) -> list[StepDescription]:
+    from stream_jobs.engine.steps.local_runner import describe_job
+    from stream_jobs.engine.steps.step_engine import find_step_owner
+
+    return [step for step in describe_job(job).steps if not find_step_owner(snapshot, job.name, step)]
+
+
 def locate_journal(directory: Path, name: str) -> Path:
     """Return the path of a rerun's journal, which is in the current directory if the lake is not on a disk."""
     return (directory if directory.is_dir() else Path()) / f"rerun-{name}.notes"
@@ -91,11 +174,8 @@ def locate_journal(directory: Path, name: str) -> Path:
 def register_changed_steps(lake: Commits, job: Job) -> None:
     """Register `job`, if the lake has another definition of one of its stateful steps, or none."""
     from stream_jobs.engine.registration import register_job
-    from stream_jobs.engine.steps.local_runner import describe_job
-    from stream_jobs.engine.steps.step_engine import find_step_owner
 
-    snapshot = lake.snapshot()
-    if any(not find_step_owner(snapshot, job.name, step) for step in describe_job(job).steps):
+    if _list_changed_steps(lake.snapshot(), job):
         register_job(lake, job)
 
 
@@ -108,33 +188,58 @@ def rerun_steps(
     is_preview: bool,
 ) -> LetterChanges:
     """Rerun the stateful steps of `job`, print how their results change, and return what happens to dead letters."""
-    from lake.derived.status import describe_partial_change
-    from stream_jobs.engine.steps.rerun import Rerun
-
-    total = _count_input_rows(lake, job) if sys.stderr.isatty() else 0
-    backfill = Rerun(lake, job, job.version, journal, since)
-    if backfill.rows:
-        print(f"resuming after {count_of(backfill.rows, 'row')}")
-    backfill.compute(_ProgressBar(total, backfill.rows))
-    if sys.stderr.isatty():
-        print("\r\x1b[K", end="", file=sys.stderr)
-    print("\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes")
-    for step, horizon in backfill.find_frozen_ends().items():
-        print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
+    backfill = _compute(lake, job, journal, since)
+    _print_changes(backfill)
     letters = backfill.compare_letters()
-    if not is_preview:
-        print(f"replaced in transaction {backfill.commit()}")
-    journal.unlink()
+    _finish(backfill, journal, is_preview=is_preview)
     return letters
 
 
-def _count_input_rows(lake: Commits, job: Job) -> int:
+def _compute(
+    lake: Commits,
+    job: Job,
+    journal: Path,
+    since: datetime | None,
+    catalog: Sequence[CatalogEntry] | None = None,
+    *,
+    follows_trial: bool = False,
+) -> Rerun:
+    from stream_jobs.engine.steps.rerun import Rerun
+
+    total = _count_input_rows(lake, job, catalog) if sys.stderr.isatty() else 0
+    backfill = Rerun(lake, job, job.version, journal, since, catalog=catalog)
+    if backfill.rows and not follows_trial:
+        print(f"resuming after {count_of(backfill.rows, 'row')}")
+
+    backfill.compute(_ProgressBar(total, backfill.rows))
+    if sys.stderr.isatty():
+        print("\r\x1b[K", end="", file=sys.stderr)
+    return backfill
+
+
+def _print_changes(backfill: Rerun) -> None:
+    from lake.derived.status import describe_partial_change
+
+    print("\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes")
+    for step, horizon in backfill.find_frozen_ends().items():
+        print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
+
+
+def _finish(backfill: Rerun, journal: Path, *, is_preview: bool) -> None:
+    if not is_preview:
+        print(f"replaced in transaction {backfill.commit()}")
+    journal.unlink()
+
+
+def _count_input_rows(lake: Commits, job: Job, catalog: Sequence[CatalogEntry] | None) -> int:
     from lake.query.engine import QueryLimits
     from stream_jobs.engine.steps.backfill import count_rerun_rows
     from stream_jobs.engine.steps.local_runner import describe_job
     from stream_jobs.engine.steps.step_input import StepInput
 
     snapshot = lake.snapshot(merged=False)
+    if catalog is not None:
+        snapshot = snapshot.with_catalog(catalog)
     return sum(count_rerun_rows(StepInput(snapshot, step, QueryLimits())) for step in describe_job(job).steps)
 
 

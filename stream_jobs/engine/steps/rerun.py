@@ -14,7 +14,7 @@ from __future__ import annotations
 import copy
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -32,7 +32,7 @@ from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock, SystemClock
 from lake.commits import Commits
-from lake.derived.catalog import find_job_id
+from lake.derived.catalog import CatalogEntry, find_job_id
 from lake.derived.frozen_results import find_excluded_before, has_results
 from lake.derived.horizons import find_keep_from, find_lost_horizon, read_retentions
 from lake.derived.progress import SLOTS, Progress, list_step_positions
@@ -53,8 +53,9 @@ from .local_runner import LocalRunner
 from .pauses import update_pause
 from .protocol import Failure, StepDescription, decode_rows, encode_rows
 from .rerun_journal import JournalEntry, Place, append_entry, load_results, read_entries
+from .rerun_losses import Loss, find_loss, list_new_failures
 from .rerun_results import JournaledResults, TableRewrite
-from .results import Difference, Range, conform_results, list_result_keys
+from .results import Difference, Range, conform_results, list_result_keys, name_result_keys
 from .retention import group_slots, list_horizons
 from .state_entries import StateTable, encode_history, load_histories
 from .step_engine import find_step_owner
@@ -102,11 +103,22 @@ class Rerun:
     `version` identifies the job's source code, and `journal` is the path of the journal. The results of rows before
     `since` are left unchanged, except those that the live job has yet to write, because it does not read these rows
     again. Methods raise RejectError if a step's input or state cannot be read.
+
+    `catalog` is the one that registering the job would give. Such a rerun is a trial, and cannot be committed.
     """
 
     def __init__(
-        self, lake: Commits, job: Job, version: str, journal: Path, since: datetime | None, clock: Clock | None = None
+        self,
+        lake: Commits,
+        job: Job,
+        version: str,
+        journal: Path,
+        since: datetime | None,
+        clock: Clock | None = None,
+        *,
+        catalog: Sequence[CatalogEntry] | None = None,
     ) -> None:
+        self._catalog = catalog
         self._lake = lake
         self._clock = clock or SystemClock()
         self._runner = LocalRunner(job)
@@ -130,7 +142,7 @@ class Rerun:
 
         for entry, place in read_entries(journal, self._identity):
             self._apply(entry, place)
-        self._is_resumed = any(self._shares.values())
+        self.is_resumed = any(self._shares.values())
         self._input_snapshot = snapshot
         """The snapshot whose rows were processed last. Later ones have results of rows that the rerun has not seen."""
 
@@ -150,10 +162,24 @@ class Rerun:
     def iter_changes(self) -> Iterator[tuple[str, Iterator[Difference]]]:
         """Yield the name of each table, and how the results of the processed rows change, period by period."""
         for source in self._list_sources(self._input_snapshot):
-            ends = self._find_unseen_starts(source)
-            ranges = [(key, start, min(end, ends.get(key, end))) for key, start, end in self._list_ranges(source)]
-            for table in source.step.tables:
-                yield table, self._build_rewrite(source, table, ranges).compare(ranges)
+            yield from self._compare_tables(source)
+
+    def find_losses(self) -> Iterator[Loss]:
+        """Yield the tables in which newly failing rows would cost stored results."""
+        for source in self._list_sources(self._input_snapshot):
+            if not self._failures[source.step.id]:
+                continue
+
+            failures = list_new_failures(self._build_letters(source), StepLetters(source, self._job_id).list_failures())
+            keys = {key for share in self._shares[source.step.id].values() for key in share.histories}
+            for table, differences in self._compare_tables(source):
+                has_new_results = bool(self._results[table].parts)
+                if loss := find_loss(source, table, differences, failures, keys, has_new_results=has_new_results):
+                    yield loss
+
+    def list_empty_columns(self) -> dict[str, list[str]]:
+        """Return the columns in which no new result has a value, by table."""
+        return {table: results.list_empty_columns() for table, results in self._results.items()}
 
     def compare_letters(self) -> LetterChanges:
         """Return what `commit()` would do to the dead letters of the processed rows."""
@@ -196,6 +222,7 @@ class Rerun:
 
         Raise RetryError if other writers get there first in every attempt.
         """
+        assert self._catalog is None
         backoff = Backoff(0.05, 1.0)
         for _ in range(_ATTEMPTS_MAX):
             started_s = self._clock.monotonic_s()
@@ -220,7 +247,7 @@ class Rerun:
             self._lake.publish()
             snapshot = self._lake.snapshot(merged=False)
             if all(snapshot.progress.get_transaction(*key) <= snapshot.transaction for key in positions):
-                return snapshot
+                return snapshot if self._catalog is None else snapshot.with_catalog(self._catalog)
             time.sleep(backoff.next_s())
         raise RetryError(f"the last transaction of job {self._job.name} is not visible yet")
 
@@ -359,7 +386,7 @@ class Rerun:
 
     def _find_unseen_starts(self, source: StepInput) -> dict[str, int]:
         """Return where the rows begin that came during an interruption and are left to the live job, by key."""
-        if not self._is_resumed:
+        if not self.is_resumed:
             return {}
 
         starts = {}
@@ -370,6 +397,12 @@ class Rerun:
                 if history.slot in slots:
                     starts[key] = max(first_us, history.last + 1)
         return starts
+
+    def _compare_tables(self, source: StepInput) -> Iterator[tuple[str, Iterator[Difference]]]:
+        ends = self._find_unseen_starts(source)
+        ranges = [(key, start, min(end, ends.get(key, end))) for key, start, end in self._list_ranges(source)]
+        for table in source.step.tables:
+            yield table, self._build_rewrite(source, table, ranges).compare(ranges)
 
     def _build_rewrite(self, source: StepInput, table: str, ranges: list[Range]) -> TableRewrite:
         results = self._results[table]
@@ -400,8 +433,7 @@ class Rerun:
         """Return the new results or dead letters that take the place of stored ones."""
         starts = self._since
         if backlog := self._backlog[source.step.id]:
-            keys = source.query(f'SELECT {source.name_result_key(rows.column_names)} FROM "edgewater rows"', rows=rows)  # noqa: S608
-            starts = pa.array([backlog.get(key, self._since) for key in keys[0].to_pylist()], pa.int64())
+            starts = pa.array([backlog.get(key, self._since) for key in name_result_keys(source, rows)], pa.int64())
         return rows.filter(pc.greater_equal(rows[ROW_TS_COLUMN].cast(pa.int64()), starts))
 
     def _commit_once(self, snapshot: InternalSnapshot) -> int:

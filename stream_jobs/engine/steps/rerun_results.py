@@ -12,6 +12,7 @@ from itertools import chain
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from edgewater.protocol.streams import ROW_KEY_COLUMN
 from lake.derived.replacement import Replacement
 from lake.tables.row_regions import find_changed_region
 from lake.tables.schema import columns_from_schema, conform_rows
@@ -31,13 +32,21 @@ class JournaledResults:
 
     empty: pa.Table | None = None
     parts: list[tuple[Span, Callable[[], pa.Table]]] = field(default_factory=list)
+    filled_columns: set[str] = field(default_factory=set)
+    """The columns in which some result has a value."""
 
     def add(self, rows: pa.Table, load: Callable[[], pa.Table]) -> None:
         schemas = [rows.schema] if self.empty is None else [self.empty.schema, rows.schema]
         self.empty = pa.unify_schemas(schemas, promote_options="permissive").empty_table()
+        self.filled_columns.update(name for name in rows.column_names if rows[name].null_count < rows.num_rows)
 
         first, last = pc.min_max(rows[ROW_TS_COLUMN]).values()
         self.parts.append((Span(first.value, last.value + 1), load))
+
+    def list_empty_columns(self) -> list[str]:
+        """Return the table's columns in which no new result has a value, if there are any results."""
+        names = [] if self.empty is None else self.empty.column_names
+        return [name for name in names if name not in self.filled_columns and name != ROW_KEY_COLUMN]
 
     def read(self, period: Span) -> Iterator[pa.Table]:
         for span, load in self.parts:

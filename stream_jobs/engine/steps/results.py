@@ -32,6 +32,7 @@ __all__ = [
     "conform_results",
     "drop_results",
     "list_result_keys",
+    "name_result_keys",
     "plan_results",
 ]
 
@@ -119,6 +120,12 @@ def list_result_keys(source: StepInput, span: Span) -> set[str]:
             sql = f"SELECT DISTINCT {source.name_result_key(names)} FROM {quote_identifier(table)} WHERE {where}"  # noqa: S608
             keys.update(_query(source, table, sql)[0].to_pylist())
     return keys
+
+
+def name_result_keys(source: StepInput, rows: pa.Table) -> list[str]:
+    """Return the key of each of these results or dead letters."""
+    sql = f'SELECT {source.name_result_key(rows.column_names)} FROM "edgewater rows"'  # noqa: S608 - names are quoted
+    return [*source.query(sql, rows=rows)[0].to_pylist()]
 
 
 def plan_results(source: StepInput, table: str, rows: pa.Table | None, ranges: Sequence[Range]) -> Replacement:

@@ -91,6 +91,12 @@ class StepLetters:
         )
         return {row["id"]: (row["key"], row["us"]) for row in self._query(sql).to_pylist()}
 
+    def list_failures(self) -> list[Failure]:
+        """Return the payload, the reason, the key and the row's time of each dead letter."""
+        columns = f"payload, reason, {self._key_sql} AS key, {self._time_sql} AS time_us"
+        rows = self._query(f"SELECT {columns} FROM {DEAD_LETTERS} WHERE {self._is_own_sql}")  # noqa: S608
+        return [Failure(**row) for row in rows.to_pylist()]
+
     def build(self, failures: Sequence[Failure], now_us: int) -> pa.Table:
         """Return a dead letter for each failure."""
         rejected = [failure for failure in failures if failure.key is None]
