@@ -50,7 +50,7 @@ class WideModel(model.Model):
                 rows = self._read("v1", snapshot, is_idle)
             except RejectError as error:
                 raise AssertionError(f"table v1 differs from a recomputation: {error}") from None
-            model._assert_equal("v1", rows, expected, [], NEVER)
+            model.assert_equal("v1", rows, expected, [], NEVER)
         super().compare(is_idle=is_idle)
 
 

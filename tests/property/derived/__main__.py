@@ -15,7 +15,9 @@ from dataclasses import replace
 from tests.simulation.lake_transaction.sabotages import edited
 
 from . import operations as op
-from .model import run_scenario
+from .job_life import JobLifeModel
+from .job_life_scenarios import generate_job_life
+from .model import Model, run_scenario
 from .retention_scenarios import generate_forgetting_scenario, generate_retention_scenario
 from .sabotages import RETENTION_SABOTAGES, SABOTAGES
 from .scenarios import generate_scenario
@@ -32,6 +34,7 @@ def main() -> int:
     parser.add_argument("--retention", action="store_true", help="use the scenarios about retention and edits")
     parser.add_argument("--forget", action="store_true", help="use the scenarios about steps with forget=")
     parser.add_argument("--stored", action="store_true", help="use the scenarios about steps with stored=True")
+    parser.add_argument("--life", action="store_true", help="use the scenarios about a job's edits and reruns")
     arguments = parser.parse_args()
     generate = generate_scenario
     if arguments.retention or arguments.sabotage in RETENTION_SABOTAGES:
@@ -40,6 +43,10 @@ def main() -> int:
         generate = generate_forgetting_scenario
     if arguments.stored:
         generate = generate_stored_step_scenario
+    model_class = Model
+    if arguments.life:
+        generate, model_class = generate_job_life, JobLifeModel
+
     logging.disable(logging.WARNING)
     outcomes: Counter[str] = Counter()
     failed = []
@@ -49,10 +56,10 @@ def main() -> int:
             outcomes["seeds"] += 1
             operations = generate(seed)
             try:
-                outcomes += run_scenario(operations)
+                outcomes += run_scenario(operations, model_class=model_class)
             except Exception as error:  # noqa: BLE001 - any error of the product fails the seed
                 failed.append(seed)
-                operations, last_error = shrink(operations, error, time.monotonic() + arguments.shrink_s)
+                operations, last_error = shrink(operations, error, time.monotonic() + arguments.shrink_s, model_class)
                 print(f"seed {seed} fails:", *operations, sep="\n    ")
                 print(*traceback.format_exception(last_error, limit=-4), sep="", flush=True)
                 if arguments.sabotage:
@@ -62,7 +69,9 @@ def main() -> int:
     return int(bool(failed))
 
 
-def shrink(operations: list[op.Operation], error: Exception, deadline_s: float) -> tuple[list[op.Operation], Exception]:
+def shrink(
+    operations: list[op.Operation], error: Exception, deadline_s: float, model_class: type[Model] = Model
+) -> tuple[list[op.Operation], Exception]:
     """Return a simpler list that fails in the same way, and its error."""
     for index in reversed(range(len(operations))):
         is_simpler = True
@@ -73,7 +82,7 @@ def shrink(operations: list[op.Operation], error: Exception, deadline_s: float) 
                     return operations, error
                 candidate = [*operations[:index], *simpler, *operations[index + 1 :]]
                 try:
-                    run_scenario(candidate)
+                    run_scenario(candidate, model_class=model_class)
                 except Exception as other:  # noqa: BLE001 - compared with the first error
                     if type(other) is type(error) and str(other)[:16] == str(error)[:16]:
                         operations, error, is_simpler = candidate, other, bool(simpler)

@@ -58,7 +58,9 @@ _KEY_SLOTS = {device: find_slot(device) for device in "abcz"} | {
 _UNCHANGING = (op.Assign, op.Wait, op.SetClock)
 
 
-def run_scenario(operations: Sequence[op.Operation], timezone: str = "UTC") -> Counter[str]:
+def run_scenario(
+    operations: Sequence[op.Operation], timezone: str = "UTC", model_class: type[Model] | None = None
+) -> Counter[str]:
     """Return how often each outcome of a comparison occurred. Raise AssertionError if a table is wrong.
 
     The tables are read in `timezone`, which must not change their rows.
@@ -72,7 +74,7 @@ def run_scenario(operations: Sequence[op.Operation], timezone: str = "UTC") -> C
         stack.enter_context(patch("lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN", 8))
         # An operation during a refresh moves the clock, and a refresh that seems slow would pause its table.
         stack.enter_context(patch("lake.derived.stored_tables.compute_period_s", lambda *_: 0))
-        model = Model(World(Path(folder)), timezone)
+        model = (model_class or Model)(World(Path(folder)), timezone)
         stack.enter_context(closing(model.world.worker))
         for number, operation in enumerate(operations):
             try:
@@ -482,9 +484,9 @@ class Model:
         expected = self.oracle.compute(name, self.oracle.inputs, derived)
         rows = self._read(name, snapshot, is_idle)
         comparable = self._versions[name].check(rows) if table.definition.version else rows
-        _assert_equal(name, comparable, expected, unknown, table.optional_before)
+        assert_equal(name, comparable, expected, unknown, table.optional_before)
         if is_idle and name in snapshot.tables:
-            _assert_equal(
+            assert_equal(
                 f"{name} in Delta", self._read_delta(name) + self._read_waiting(name, snapshot), rows, [], NEVER
             )
         if table.definition.kind == "final" and not self._has_had_retention:
@@ -591,7 +593,7 @@ def _count_rows(rows: Iterable[Row]) -> Counter[str]:
     )
 
 
-def _assert_equal(
+def assert_equal(
     name: str, actual: list[Row], expected: list[Row], unknown: list[tuple[int, int]], optional_before: int
 ) -> None:
     actual, expected = (

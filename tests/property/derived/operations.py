@@ -185,6 +185,41 @@ class Rerun:
 
 
 @dataclass(frozen=True)
+class EditStep:
+    """Save a version of the step of `job_life`. It fails for, and reports, the values that these numbers divide."""
+
+    key: tuple[str, ...] = ("device",)
+    factor: int = 31
+    column: str = "hash"
+    type: Literal["int", "float", "text"] = "int"
+    fails_every: int = 0
+    reports_every: int = 1
+
+
+@dataclass(frozen=True)
+class Reload:
+    """The engines start the saved step without a rerun."""
+
+
+@dataclass(frozen=True)
+class RerunCommand:
+    """Run `edgewater jobs rerun` on the saved step. Unless that is refused, the engines go on with this version."""
+
+    from_us: int | None = None
+    accepts_failures: bool = False
+
+
+@dataclass(frozen=True)
+class Correct:
+    """Add `shift` to a device's readings in a period, as `edgewater devices correct` does."""
+
+    device: str
+    start_us: int
+    end_us: int
+    shift: float
+
+
+@dataclass(frozen=True)
 class Settle:
     """Divide all slots between the engines, and run them until they are idle."""
 
@@ -215,6 +250,10 @@ Operation = (
     | Assign
     | Step
     | Rerun
+    | EditStep
+    | Reload
+    | RerunCommand
+    | Correct
     | Settle
     | AsPreviousRelease
 )

@@ -1,0 +1,28 @@
+"""Run the model of a job's life, and check that it notices a rerun that is judged wrongly or too late."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.property.derived.job_life import JobLifeModel
+from tests.property.derived.job_life_scenarios import generate_job_life
+from tests.property.derived.model import run_scenario
+from tests.simulation.lake_transaction.sabotages import Edit, edited
+
+
+@pytest.mark.parametrize("number", [0, *(pytest.param(number, marks=pytest.mark.extended) for number in range(1, 4))])
+def test_whole_rerun_equals_a_recomputation_and_a_refused_one_changes_nothing(seed: int, number: int) -> None:
+    assert run_scenario(generate_job_life(seed + number), model_class=JobLifeModel)["equal"] >= 3
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("function", "old", "new", "error"),
+    [
+        ("_judge", "[*trial.find_losses()]", "[]", "wrong verdict 0"),
+        ("_judge_and_replace", "_plan_changed_steps", "register_changed_steps", "a refused rerun has changed"),
+    ],
+)
+def test_a_sabotage_of_the_verdict_is_noticed(function: str, old: str, new: str, error: str) -> None:
+    with edited([Edit(f"stream_jobs.cli.rerun:{function}", old, new)]), pytest.raises(AssertionError, match=error):
+        run_scenario(generate_job_life(0), model_class=JobLifeModel)
