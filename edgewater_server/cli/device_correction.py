@@ -90,7 +90,9 @@ def _correct_readings(arguments: argparse.Namespace) -> int:
 
         print(f"Rows of {subject} will be {escape_text(correction.describe())}:")
         _print_series(selected, correction, timezone)
+        _print_completions(selected)
         _print_unchanged_results(snapshot, selected)
+        print("Past alarms keep the old values, and so do the messages that were sent about them.")
         if correction.new_name is not None:
             settings_file = find_settings_file(None, arguments.dir)
             print("\n".join(describe_old_name_uses(snapshot, selected, correction.new_name, settings_file)))
@@ -164,6 +166,14 @@ def _print_series(selected: Sequence[SelectedSeries], correction: Correction, ti
         print(f"  and {len(selected) - NAMES_SHOWN:,} more")
     if correction.changes_values and (texts := sum(series.texts for series in selected)):
         print(f"The period also has {count_of(texts, 'text')}, which cannot be scaled or shifted.")
+
+
+def _print_completions(selected: Sequence[SelectedSeries]) -> None:
+    if late_rows := sum(series.completes.newer for series in selected if series.completes is not None):
+        print(
+            f"This completes an earlier correction with {count_of(late_rows, 'row')} that arrived after it. "
+            "The rows that it has corrected stay as they are."
+        )
 
 
 def _describe_values(series: SelectedSeries, correction: Correction) -> str:

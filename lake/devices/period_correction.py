@@ -5,7 +5,8 @@ follow, as after any transaction. A rename also applies to texts.
 
 Guarantees: this is one transaction, which includes the record of the correction (see `corrections.py`). The checks are
 repeated on the snapshot that it changes. Two concurrent corrections of a row remove the same file, so the second one
-starts again and finds the record of the first. Rows that arrive later stay as they are.
+starts again and finds the record of the first. Rows that arrive later stay as they are, until a repeat of the
+period's latest correction completes it (see `late_rows.py`).
 
 Limits: the rows are held in memory, of which they may take a quarter. The period must not reach back into the time of
 which retention has left only aggregates.
@@ -16,12 +17,13 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.imported_rows import SeriesKey
 from edgewater.protocol.streams import MINUTES, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
 from edgewater.system.clock import read_utc
@@ -38,6 +40,7 @@ from lake.devices.corrections import (
     find_changed_spans,
     read_records,
 )
+from lake.devices.late_rows import LateRows, count_late_rows
 from lake.devices.period_deletion import TIMEOUT_S, DevicePeriod
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.schema import STORED_HOURS
@@ -58,6 +61,10 @@ SPANS_SQL = """SELECT device, name, make_timestamptz(first_us) AS first_ts, make
         '[{"device": "VARCHAR", "name": "VARCHAR", "first_us": "BIGINT", "last_us": "BIGINT"}]'), recursive := true))"""
 """The rows of a parameter that `encode_spans()` has returned."""
 
+_IS_UNCORRECTED_SQL = """NOT EXISTS (FROM (SELECT unnest(from_json(?,
+        '[{"its_device": "VARCHAR", "its_name": "VARCHAR", "mark_us": "BIGINT"}]'), recursive := true))
+    WHERE its_device = device AND its_name = name AND coalesce(epoch_us(received_at) <= mark_us, true))"""
+
 _BYTES_PER_ROW = 250
 _BYTES_PER_MINUTE = 1500
 """With these two, the estimate is a little above the measured growth of the process."""
@@ -65,10 +72,16 @@ _EXACT_INTEGER_MAX = 2**53
 _ATTEMPTS_MIN = 5
 """A single attempt at a long period can take longer than the timeout."""
 
+_Condition = tuple[str, list[object]]
+_History = Mapping[str, Sequence[CorrectionRecord]]
+
 
 @dataclass(frozen=True, slots=True)
 class SelectedSeries:
-    """The selected rows of one reading of one device. `lowest` and `highest` are None without a finite number."""
+    """The selected rows of one reading of one device. `lowest` and `highest` are None without a finite number.
+
+    If `completes` is set, these are only the rows that have arrived since an equal correction.
+    """
 
     device: str
     name: str
@@ -79,10 +92,20 @@ class SelectedSeries:
     last_ts: datetime
     lowest: float | None
     highest: float | None
+    last_received_at: datetime | None
+    completes: LateRows | None = None
 
     @property
     def label(self) -> str:
         return escape_text(f"{self.name} of {self.device}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """The series to change, and the SQL that selects their rows, with its parameters."""
+
+    selected: list[SelectedSeries]
+    condition: _Condition
 
 
 def plan_correction(
@@ -92,21 +115,62 @@ def plan_correction(
 
     Raise RejectError if the correction would give a wrong result, repeat an earlier one, or need too much memory.
     """
+    return _plan(snapshot, period, correction, allows_repeat=allows_repeat).selected
+
+
+def _plan(snapshot: InternalSnapshot, period: DevicePeriod, correction: Correction, *, allows_repeat: bool) -> _Plan:
     _check_retention(snapshot, period)
-    selected = _select_series(snapshot, period)
-    if correction.new_name is None:
-        selected = [series for series in selected if series.numbers]
+    condition = period.build_condition("ts")
+    selected = _select_series(snapshot, condition, correction)
     if not selected:
-        return []
+        return _Plan([], condition)
+
+    history = {} if allows_repeat else read_records(snapshot, (series.device for series in selected))
+    repeats = _find_repeats(snapshot, period, correction, selected, history)
+    completed = {key: late for key, late in repeats.items() if not late.describe_obstacle()}
+    # A repeat that has nothing to add is refused below.
+    if completed and (len(completed) < len(selected) or any(late.newer for late in completed.values())):
+        if correction.new_name is None:
+            condition = _exclude_corrected_rows(condition, completed.values())
+            selected = _select_series(snapshot, condition, correction)
+        selected = [replace(series, completes=completed.get((series.device, series.name))) for series in selected]
 
     if correction.new_name is not None:
         _check_new_name(snapshot, selected, correction.new_name)
     if correction.changes_values:
         _check_values(selected, correction)
-        if not allows_repeat:
-            _check_repeat(snapshot, selected)
+        _check_repeat(snapshot, [series for series in selected if series.completes is None], history, repeats)
     _check_memory(selected)
-    return selected
+    return _Plan(selected, condition)
+
+
+def _find_repeats(
+    snapshot: InternalSnapshot,
+    period: DevicePeriod,
+    correction: Correction,
+    selected: Sequence[SelectedSeries],
+    history: _History,
+) -> dict[SeriesKey, LateRows]:
+    """Count the late rows of the series that have had the same correction of the same period."""
+    latest = {}
+    for series in selected:
+        for record in history.get(series.device, ()):
+            if record.is_repeated_by(series.name, correction, period.start, period.end):
+                latest[series.device, series.name] = record
+
+    counts = count_late_rows(snapshot, [*latest.values()], history)
+    return {(late.record.device, late.record.name): late for late in counts}
+
+
+def _exclude_corrected_rows(condition: _Condition, completed: Iterable[LateRows]) -> _Condition:
+    marks = []
+    for late in completed:
+        record = late.record
+        mark_us = None if record.last_received_at is None else datetime_to_us(record.last_received_at)
+        marks.append({"its_device": record.device, "its_name": record.name, "mark_us": mark_us})
+
+    where, parameters = condition
+    return f"{where} AND {_IS_UNCORRECTED_SQL}", [*parameters, json.dumps(marks)]
 
 
 def correct_period(
@@ -123,11 +187,11 @@ def correct_period(
     while True:
         commit_pending_rows(lake)  # Only rows in data files can be replaced.
         snapshot = lake.snapshot(held=False)
-        selected = plan_correction(snapshot.with_timezone(timezone), period, correction, allows_repeat=allows_repeat)
-        if not selected:
+        plan = _plan(snapshot.with_timezone(timezone), period, correction, allows_repeat=allows_repeat)
+        if not plan.selected:
             return None
 
-        edits = _build_edits(lake, snapshot, period, correction, selected)
+        edits = _build_edits(lake, snapshot, period, correction, plan)
         try:
             result = commit(lake, snapshot, edits, TIMEOUT_S, again=False)
         except ConflictError:
@@ -156,13 +220,9 @@ def encode_spans(selected: Sequence[SelectedSeries]) -> str:
 
 
 def _build_edits(
-    lake: Commits,
-    snapshot: InternalSnapshot,
-    period: DevicePeriod,
-    correction: Correction,
-    selected: Sequence[SelectedSeries],
+    lake: Commits, snapshot: InternalSnapshot, period: DevicePeriod, correction: Correction, plan: _Plan
 ) -> dict[str, TableEdits]:
-    where, parameters = period.build_condition("ts")
+    where, parameters = plan.condition
     new_values = {READINGS: correction.build_sql("value") if correction.changes_values else "value"}
     if correction.new_name is not None:
         new_values[READINGS_TEXT] = "value"
@@ -175,27 +235,49 @@ def _build_edits(
         )
         rows = snapshot.query(sql, [correction.new_name, *parameters]).arrow()
         if rows.num_rows:
-            predicate = parse_predicate(table, where, parameters, snapshot.stored_columns(table))
+            # The syntax tree, by which files are pruned, can have no subquery.
+            bounds = parse_predicate(table, *period.build_condition("ts"), snapshot.stored_columns(table))
+            predicate = replace(bounds, sql=where, parameters=tuple(parameters))
             edits[table] = TableEdits([predicate], [lake.check(table, rows)])
 
     now = read_utc(lake.clock)
-    records = [
-        CorrectionRecord(now, series.device, series.name, series.first_ts, series.last_ts, correction)
-        for series in selected
-    ]
+    records = [_build_record(series, period, correction, now) for series in plan.selected]
     edits[CORRECTIONS] = TableEdits(appended=[lake.check(CORRECTIONS, encode_records(records, snapshot.transaction))])
     return edits
 
 
-def _select_series(snapshot: InternalSnapshot, period: DevicePeriod) -> list[SelectedSeries]:
-    where, parameters = period.build_condition("ts")
+def _build_record(
+    series: SelectedSeries, period: DevicePeriod, correction: Correction, now: datetime
+) -> CorrectionRecord:
+    row_count = series.numbers if correction.new_name is None else series.numbers + series.texts
+    if series.completes is not None:
+        row_count += series.completes.older
+
+    return CorrectionRecord(
+        corrected_at=now,
+        device=series.device,
+        name=series.name,
+        first_ts=series.first_ts,
+        last_ts=series.last_ts,
+        correction=correction,
+        start=period.start,
+        end=period.end,
+        row_count=row_count,
+        last_received_at=series.last_received_at,
+        is_completion=series.completes is not None,
+    )
+
+
+def _select_series(snapshot: InternalSnapshot, condition: _Condition, correction: Correction) -> list[SelectedSeries]:
+    where, parameters = condition
+    is_changed = "is_number" if correction.new_name is None else "true"
     sql = f"""SELECT device, name, count(*) FILTER (is_number) AS numbers, count(*) FILTER (NOT is_number) AS texts,
             count(DISTINCT epoch_us(ts) // {MINUTE_US}) FILTER (is_number) AS minutes,
-            min(ts) AS first_ts, max(ts) AS last_ts,
+            min(ts) AS first_ts, max(ts) AS last_ts, max(received_at) FILTER ({is_changed}) AS last_received_at,
             min(value) FILTER (isfinite(value)) AS lowest, max(value) FILTER (isfinite(value)) AS highest
-        FROM (SELECT device, name, ts, value, true AS is_number FROM {READINGS} WHERE {where}
-            UNION ALL SELECT device, name, ts, NULL, false FROM {READINGS_TEXT} WHERE {where})
-        GROUP BY device, name HAVING count(ts) > 0 ORDER BY device, name"""  # noqa: S608 - constants
+        FROM (SELECT device, name, ts, received_at, value, true AS is_number FROM {READINGS} WHERE {where}
+            UNION ALL SELECT device, name, ts, received_at, NULL, false FROM {READINGS_TEXT} WHERE {where})
+        GROUP BY device, name HAVING count(ts) FILTER ({is_changed}) > 0 ORDER BY device, name"""  # noqa: S608 - constants
     return [SelectedSeries(**row) for row in snapshot.query(sql, parameters * 2, timezone="UTC").dicts()]
 
 
@@ -251,11 +333,22 @@ def _check_new_name(snapshot: InternalSnapshot, selected: Sequence[SelectedSerie
     start = min(series.first_ts for series in selected)
     end = max(series.last_ts for series in selected) + timedelta(microseconds=1)
     candidates = "SELECT device, ts FROM {} WHERE name = ? AND ts >= ? AND ts < ?"
-    sql = f"""SELECT device, min(ts) AS first_ts, max(ts) AS last_ts
-        FROM ({candidates.format(READINGS)} UNION ALL {candidates.format(READINGS_TEXT)})
-        JOIN ({SPANS_SQL}) AS spans USING (device) WHERE ts BETWEEN spans.first_ts AND spans.last_ts
-        GROUP BY device ORDER BY device LIMIT 1"""  # noqa: S608 - constants
-    if rows := snapshot.query(sql, [*[new_name, start, end] * 2, encode_spans(selected)], timezone="UTC").dicts():
+    rows_of_name = f"{candidates.format(READINGS)} UNION ALL {candidates.format(READINGS_TEXT)}"
+    first_renames = [series for series in selected if series.completes is None]
+    mixed = f"""SELECT device, ts FROM ({rows_of_name})
+        JOIN ({SPANS_SQL}) AS spans USING (device) WHERE ts BETWEEN spans.first_ts AND spans.last_ts"""  # noqa: S608 - constants
+    parameters = [*[new_name, start, end] * 2, encode_spans(first_renames)]
+
+    # Late rows belong between the renamed ones, but must not double them.
+    completions = [series for series in selected if series.completes is not None]
+    for name in sorted({series.name for series in completions}):
+        mixed += f""" UNION ALL SELECT device, ts FROM (({rows_of_name}) INTERSECT ({rows_of_name}))
+            WHERE device IN (SELECT unnest(?::VARCHAR[]))"""  # noqa: S608 - constants
+        devices = [series.device for series in completions if series.name == name]
+        parameters += [*[new_name, start, end] * 2, *[name, start, end] * 2, devices]
+
+    sql = f"SELECT device, min(ts) AS first_ts, max(ts) AS last_ts FROM ({mixed}) GROUP BY 1 ORDER BY 1 LIMIT 1"  # noqa: S608 - constants
+    if rows := snapshot.query(sql, parameters, timezone="UTC").dicts():
         first, last = (format_time_option(rows[0][key], snapshot.timezone) for key in ("first_ts", "last_ts"))
         raise RejectError(
             f"{escape_text(rows[0]['device'])} already has rows of {quote_value(new_name)} from {first} to {last}, "
@@ -280,19 +373,35 @@ def _check_values(selected: Sequence[SelectedSeries], correction: Correction) ->
                 )
 
 
-def _check_repeat(snapshot: InternalSnapshot, selected: Sequence[SelectedSeries]) -> None:
-    records = read_records(snapshot, (series.device for series in selected))
-    spans = {device: find_changed_spans(device_records) for device, device_records in records.items()}
+def _check_repeat(
+    snapshot: InternalSnapshot,
+    selected: Sequence[SelectedSeries],
+    history: _History,
+    repeats: Mapping[SeriesKey, LateRows],
+) -> None:
+    spans = {device: find_changed_spans(records) for device, records in history.items()}
 
     for series in selected:
         for span in reversed(spans.get(series.device, [])):
             if span.overlaps(series.device, series.name, series.first_ts, series.last_ts):
                 times = span.first_ts, span.last_ts, span.corrected_at.replace(microsecond=0)
                 first, last, corrected = (format_time_option(moment, snapshot.timezone) for moment in times)
+                remark = _explain_refusal(span, repeats.get((series.device, series.name)))
                 raise RejectError(
                     f"the values of {series.label} from {first} to {last} were already "
-                    f"{escape_text(span.correction.describe())} at {corrected}; to change them once more, add --again"
+                    f"{escape_text(span.correction.describe())} at {corrected}{escape_text(remark)}; "
+                    "to change all of them once more, add --again"
                 )
+
+
+def _explain_refusal(span: CorrectionRecord, late: LateRows | None) -> str:
+    if late is not None:
+        if obstacle := late.describe_obstacle():
+            return f"; a repeat cannot correct only late rows, because {obstacle}"
+        return ", and no row has arrived since"
+    if span.row_count is None:
+        return ""
+    return f" (with {span.format_options()})"
 
 
 def _check_memory(selected: Sequence[SelectedSeries]) -> None:

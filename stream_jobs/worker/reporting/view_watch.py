@@ -2,7 +2,8 @@
 
 The default worker does this, because a job that has only views needs neither a process nor an engine. For the same
 reason it pins the columns of `wide` for the views that work, and it warns of readings that compete for a column.
-It also says when `readings_1m` would be better as a view, and which devices flood the lake with reading names.
+It also says when `readings_1m` would be better as a view, which devices flood the lake with reading names, and which
+rows have missed a correction.
 
 Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
 """
@@ -30,6 +31,7 @@ from lake.tables.minute_view import MINUTES
 from lake.tables.sql_quoting import quote_identifier
 
 from .column_conflicts import list_column_conflicts
+from .correction_watch import CorrectionWatch
 
 __all__ = ["ViewWatch"]
 
@@ -53,6 +55,7 @@ class ViewWatch(PeriodicCheck):
         self._conflicts_checked: object = None
         self._conflicts_due_s = 0.0
         self._floods = FloodWatch()
+        self._corrections = CorrectionWatch(lake)
         self._advice: list[Notice] = []
         self._advice_due_s = 0.0
         self._were_minutes_view = False
@@ -61,7 +64,7 @@ class ViewWatch(PeriodicCheck):
     def list_notices(self, unmatched_names: Iterable[Mapping[str, Any]] = ()) -> list[Notice]:
         """Return the notices. A broken view has none if a warning about a name in its job already gives the cause."""
         causes = [(name["job"], quote_identifier(name["name"])) for name in unmatched_names]
-        return [*self._floods.notices, *self._conflicts, *self._advice] + [
+        return [*self._floods.notices, *self._corrections.notices, *self._conflicts, *self._advice] + [
             notice
             for notice in self._notices
             if not any(job == notice["job"] and cause in notice["text"] for job, cause in causes)
@@ -72,6 +75,7 @@ class ViewWatch(PeriodicCheck):
         self._check(snapshot)
         self._update_advice(snapshot)
         self._check_reading_names()
+        self._corrections.check(snapshot)
 
     def _check(self, snapshot: InternalSnapshot) -> None:
         views = {entry.name: entry for entry in list_entries(snapshot) if entry.kind == "view"}

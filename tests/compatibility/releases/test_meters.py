@@ -52,6 +52,16 @@ def test_correction_is_not_applied_twice(folder):
     assert query("SELECT device, name, scale FROM edgewater_corrections") == [["meter-1", "energy", "1/2"]]
 
 
+def test_new_correction_is_recorded_beside_the_old_one_which_still_refuses_a_repeat(folder):
+    append_count(7, 66.0)
+    late_hour = "--from", "2025-01-14T07:00Z", "--to", "2025-01-14T08:00Z"
+
+    commands = CORRECTION, (*CORRECTION, *late_hour), (*CORRECTION, "--to", "2025-01-14T07:00Z")
+    assert [forked.run(edgewater(*command), cwd=folder).returncode for command in commands] == [1, 0, 1]
+    assert query("SELECT value FROM readings ORDER BY ts") == [[count] for count in (*TRUE_COUNTS, 33.0)]
+    assert query("SELECT count(*), arg_max(row_count, after_transaction) FROM edgewater_corrections") == [[2, 1]]
+
+
 def test_panels_show_the_use_of_the_declared_meter_and_the_costs_of_the_job(tmp_path):
     day = {"from": DAY.timestamp(), "to": (DAY + timedelta(days=1)).timestamp()}
     with Product(tmp_path, "console", edgewater("console", "--dir", DATA.resolve(), "--port", "0")) as console:

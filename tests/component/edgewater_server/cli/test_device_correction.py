@@ -2,6 +2,7 @@
 
 import random
 import shlex
+import time
 from datetime import UTC, datetime
 
 import pyarrow as pa
@@ -17,6 +18,8 @@ from lake.devices.corrections import Correction
 from lake.devices.period_deletion import DevicePeriod
 from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
+from stream_jobs.worker.reporting import correction_watch
+from stream_jobs.worker.reporting.view_watch import ViewWatch
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import (
     assert_minutes_match_readings,
@@ -107,6 +110,7 @@ def test_preview_shows_the_new_values_and_changes_nothing_without_a_confirmation
     assert "will be multiplied by 0.1" in output
     assert "1 to 5 become 0.1 to 0.5" in output
     assert "3 texts, which cannot be scaled" in output
+    assert "alarms keep the old values" in output
     assert "add --yes" in output
     assert data_lake.snapshot().transaction == before
 
@@ -277,3 +281,143 @@ def test_rename_prints_commands_that_give_the_new_name_its_settings(data_lake, c
         ["devices", "set", "anna", "c.restarts=never"],
     ]
     assert [main(command) for command in commands] == [0, 0]
+
+
+def send_late(data_lake, at_s, received_s, device="anna"):
+    """Store a reading `a` with the value 1000. The rows of the fixture were received at 0 s."""
+    rows = readings(1, seq=2, device=device, values=[1000.0])
+    for column, moment in (("ts", to_time(at_s)), ("received_at", None if received_s is None else to_time(received_s))):
+        rows = rows.set_column(rows.column_names.index(column), column, pa.array([moment], rows["ts"].type))
+    with data_lake:
+        ingest(data_lake, rows)
+
+
+def list_warnings(watch):
+    watch.check()
+    return [notice["text"] for notice in watch.list_notices() if notice["kind"] == "correction"]
+
+
+@pytest.fixture
+def clock():
+    return ManualClock(time.time_ns() // 1000)
+
+
+@pytest.fixture
+def watch(data_lake, clock):
+    with open_commits(data_lake.location, clock=clock) as commits:
+        yield ViewWatch(commits)
+
+
+@pytest.mark.parametrize(("options", "name"), [("", "a"), ("--rename c", "c")])
+def test_repeats_correct_each_late_row_once_even_after_compaction(data_lake, correct, seed, options, name):
+    rng = random.Random(seed)
+    command = f"'*' --name a {period(50, 400)} --scale 2 {options} --yes"
+    sent = [(row["device"], row["ts"], row["name"], row["value"]) for row in read_rows(data_lake)]
+    free_times_s = rng.sample(range(51, 400, 2), 4)
+    correct(command)
+
+    # At first, bob has no late rows, and carl has had no rows to correct.
+    for received_s, devices in enumerate([("anna", "carl"), ("anna", "bob")], 1):
+        for device, at_s in [("anna", 400), *((device, free_times_s.pop()) for device in devices)]:
+            send_late(data_lake, at_s, received_s, device)
+            sent.append((device, to_time(at_s), "a", 1000))
+        with data_lake:
+            data_lake.maintain()
+        assert "completes an earlier correction" in correct(command)
+
+    expected = []
+    for device, ts, old_name, value in sorted(sent):
+        is_corrected = old_name == "a" and to_time(50) <= ts < to_time(400)
+        expected.append((device, ts, name, 2 * value) if is_corrected else (device, ts, old_name, value))
+    assert [(row["device"], row["ts"], row["name"], row["value"]) for row in read_rows(data_lake)] == expected
+    assert_minutes_match_readings(data_lake)
+
+
+def test_warning_names_late_rows_until_its_command_has_corrected_them(data_lake, correct, watch):
+    correct(f"'*' --name a {period(0, 400)} --scale=-5/4 --shift -1.5 --yes")
+    assert list_warnings(watch) == []
+
+    for at_s in (5, 399, 400):
+        send_late(data_lake, at_s, received_s=1)
+    (warning,) = list_warnings(watch)
+    assert warning.startswith("2 rows of a of anna arrived after the correction")
+
+    command = warning.partition("correct-readings ")[2] + " --yes"
+    correct(command)
+    assert [row["value"] for row in read_rows(data_lake) if row["seq"] == 2] == [-1251.5, -1251.5, 1000]
+    assert list_warnings(watch) == []
+    assert "no row has arrived since" in correct(command, status=1)
+
+
+def test_warning_expires_and_an_old_correction_is_not_counted(data_lake, correct, watch, clock, monkeypatch):
+    def send_now():
+        send_late(data_lake, 5, received_s=(clock.time_us() - START_US) // 1_000_000)
+
+    correct(f"anna --name a {period(0, 300)} --scale 2 --yes")
+    for _ in range(2):
+        clock.advance(7 * 86_400)
+        send_now()
+        clock.advance(7 * 86_400 - 10)
+        assert len(list_warnings(watch)) == 1
+        clock.advance(20)
+        assert list_warnings(watch) == []
+
+    counted = []
+    monkeypatch.setattr(correction_watch, "count_late_rows", lambda _, records, __: counted.append(records) or [])
+    clock.advance(3 * 86_400)
+    send_now()
+    assert (list_warnings(watch), counted) == ([], [[]])
+
+
+@pytest.mark.parametrize("received_s", [0, None])
+def test_repeat_is_refused_if_a_late_row_is_not_provably_newer(data_lake, correct, watch, received_s):
+    correct(command := f"anna --name a {period(0, 300)} --scale 2 --yes")
+    send_late(data_lake, 5, received_s)
+    send_late(data_lake, 15, received_s=1)
+    before = read_rows(data_lake)
+
+    assert "1 late row cannot be told from the corrected ones" in correct(command, status=1)
+    assert read_rows(data_lake) == before
+    (warning,) = list_warnings(watch)
+    assert warning.startswith("2 rows")
+    assert "cannot complete" in warning
+
+
+@pytest.mark.parametrize("second", [f"{period(0, 300)} --scale 2", f"{period(100, 200)} --scale 1/2"])
+def test_no_repeat_is_applied_to_rows_that_have_missed_two_corrections(data_lake, correct, watch, second):
+    commands = [f"anna --name a {options} --yes" for options in (f"{period(0, 300)} --scale 2", second)]
+    correct(commands[0])
+    send_late(data_lake, 105, received_s=1)
+    correct(f"{commands[1]} --again")
+    for at_s in (5, 115):
+        send_late(data_lake, at_s, received_s=2)
+
+    for command in commands:
+        assert "were also multiplied" in correct(command, status=1)
+    assert sum(int(warning.split()[0]) for warning in list_warnings(watch)) == 2
+
+
+def test_other_period_or_change_is_no_repeat_and_again_changes_all_rows(data_lake, correct):
+    correct(command := f"anna --name a {period(0, 30)} --shift 1 --yes")
+    send_late(data_lake, 5, received_s=1)
+    for other in (f"{period(0, 31)} --shift 1", f"{period(0, 30)} --shift 2"):
+        assert "(with --shift=1.0 --from=" in correct(f"anna --name a {other} --yes", status=1)
+
+    correct(f"{command} --again")
+    assert [row["value"] for row in read_rows(data_lake)[:4]] == [2, 1001, 1, 4]
+
+
+def test_rename_and_later_shift_are_completed_in_turn_but_never_double_a_row(data_lake, correct, watch):
+    commands = ["anna --name a --rename c --yes", f"anna --name c {period(0, 300)} --shift 1 --yes"]
+    for command in commands:
+        correct(command)
+    for at_s in (5, 25):
+        send_late(data_lake, at_s, received_s=1)
+
+    for _ in commands:
+        (warning,) = list_warnings(watch)
+        correct(warning.partition("correct-readings ")[2] + " --yes")
+    assert [(row["name"], row["value"]) for row in read_rows(data_lake) if row["seq"] == 2] == [("c", 1001)] * 2
+
+    send_late(data_lake, 20, received_s=2)
+    assert "already has rows of 'c'" in correct(commands[0], status=1)
