@@ -463,7 +463,7 @@ class _ImportCommand(_FileCommand):
         renamed = [] if names_itself else self._importer.store.list_renamed_devices()
         warnings = [escape_text(f"  note: {note}") for note in result.source.list_notes()] if result.source else []
         warnings += format_retention_warnings(counts.expired, self._retention_s)
-        warnings += [escape_text(f"  {line}") for line in counts.live.format_warnings(counts.import_id)]
+        warnings += [escape_text(f"  {line}") for line in counts.format_warnings()]
         short_names = {device.rpartition(CHILD_SEPARATOR)[2] for device in counts.devices}
         for line in (*describe_assumptions(file.plan), *_format_renamed_devices(renamed, short_names), *warnings):
             print(line, flush=True)

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
 __all__ = [
+    "DeviceCorrections",
     "ImportedRows",
     "LiveReadings",
     "RowKey",
@@ -42,6 +43,22 @@ class RowRange(NamedTuple):
     last: int
 
 
+class DeviceCorrections(Protocol):
+    """What `devices correct-readings` has done to one device. `lake.devices.corrected_forms` implements it."""
+
+    names: set[str]
+    """The old and new names of the corrected readings."""
+
+    def overlaps(self, first_us: int, last_us: int) -> bool:
+        """Return True if rows within these times may have been changed."""
+
+    def list_forms(self, key: RowKey) -> list[RowKey]:
+        """Return `key` first, and then the row with its other names and with the values that it may have been given."""
+
+    def count_missed(self, name: str, times: Sequence[int], *, are_numbers: bool) -> Counter[str]:
+        """Count the new rows that are in corrected periods, by a description of the latest correction."""
+
+
 class LiveReadings(Protocol):
     """The readings that no import sent, including uncommitted ones. `lake.devices.live_readings` implements it."""
 
@@ -57,6 +74,12 @@ class LiveReadings(Protocol):
 
 class ImportedRows(LiveReadings, Protocol):
     """The imported rows in a lake. `lake.devices.import_deletion` implements it."""
+
+    def read_corrections(self, devices: Iterable[str]) -> Mapping[str, DeviceCorrections]:
+        """Return the corrections of those `devices` that have any."""
+
+    def read_imported(self, table: str, times: Mapping[SeriesKey, Sequence[int]]) -> dict[SeriesKey, Counter[RowKey]]:
+        """Like `read_live()`, but return the readings that imports sent."""
 
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:
         """Raise StopError if aggregates of these rows would remain, because the rows themselves have expired."""

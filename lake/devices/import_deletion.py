@@ -15,7 +15,7 @@ import json
 import re
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -25,13 +25,14 @@ import pyarrow.compute as pc
 
 from edgewater.errors import StopError
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.imported_rows import RowKey, RowRange, Sessions, build_row_keys, format_import_mark
+from edgewater.protocol.imported_rows import RowKey, RowRange, SeriesKey, Sessions, build_row_keys, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTERS, IMPORTED, MINUTES, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
 from lake.commits import open_commits
 from lake.derived.hours_definition import find_expired_hours_end
 from lake.derived.plan import HOUR_US
 from lake.devices.completeness import DEFAULT_JOB
+from lake.devices.corrected_forms import RecordedCorrections
 from lake.devices.corrections import CorrectionRecord, list_corrected_keys, read_records
 from lake.devices.live_readings import LakeLiveReadings
 from lake.location import locate_lake
@@ -74,6 +75,13 @@ class LakeImportedRows(LakeLiveReadings):
 
     def close(self) -> None:
         self._lake.close()
+
+    def read_corrections(self, devices: Iterable[str]) -> dict[str, RecordedCorrections]:
+        history = read_records(self._lake.snapshot(held=False), devices)
+        return {device: RecordedCorrections(records) for device, records in history.items()}
+
+    def read_imported(self, table: str, times: Mapping[SeriesKey, Sequence[int]]) -> dict[SeriesKey, Counter[RowKey]]:
+        return self._read_keys(table, times, is_imported=True)
 
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:
         snapshot = self._lake.snapshot(merged=False)

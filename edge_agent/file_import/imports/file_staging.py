@@ -20,6 +20,7 @@ from edgewater.file_formats import FileBatch, Plan, RowSource, read_batches
 from edgewater.protocol.imported_rows import RowKey, format_import_mark
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, READINGS, READINGS_TEXT
 
+from .corrected_rows import format_missed_corrections
 from .import_store import ImportRecord, ImportStore
 from .live_overlap import LiveOverlap
 from .row_changes import RowChanges
@@ -39,6 +40,7 @@ class ImportCounts:
         replaced: those of earlier imports that are deleted.
         withdrawn: those of the file's own former last line that are deleted.
         expired: those that are older than their table's retention.
+        uncorrected: those that are added to a corrected period, by a description of the correction.
     """
 
     import_id: int = 0
@@ -50,11 +52,15 @@ class ImportCounts:
     replaced: int = 0
     withdrawn: int = 0
     expired: Counter[str] = field(default_factory=Counter)
+    uncorrected: Counter[str] = field(default_factory=Counter)
     devices: set[str] = field(default_factory=set)
 
     @property
     def skipped(self) -> int:
         return self.identical + self.live.skipped
+
+    def format_warnings(self) -> list[str]:
+        return [*self.live.format_warnings(self.import_id), *format_missed_corrections(self.uncorrected)]
 
 
 def stage_file(

@@ -138,6 +138,7 @@ class Importer:
                     self._changes.queue_all()
                 else:
                     self._compare(planned, counts, may_replace=overlap == "replace")
+                counts.uncorrected = self._live.count_missed_corrections(import_id)
                 if counts.live.skipped or counts.live.others:
                     finished = msgspec.structs.replace(finished, overlaps_live=True)
                 added = counts.readings - counts.withdrawn
@@ -159,7 +160,8 @@ class Importer:
                 corrected[entry] = missing
         # The deletions so far are those of a half-written line, which can wait until the lake is within reach.
         last_deletion = self.deletions.last_id()
-        overlap = self._changes.queue_differences(counts.import_id, planned.other_tables)
+        corrections = self._live.find_corrected_imports()
+        overlap = self._changes.queue_differences(counts.import_id, planned.other_tables, corrections)
         counts.live = self._live.skip_live_rows(counts.import_id)
         counts.identical = overlap.identical
         counts.replaced = overlap.replaced.total()

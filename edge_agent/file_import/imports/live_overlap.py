@@ -2,24 +2,27 @@
 
 Each live reading matches one row of a file. Skipped rows are stored with the role "live", which no deletion refers to.
 They stand in for the live readings where the lake cannot tell: before its retention's cutoff, or if it is out of reach.
+The lake's corrections are read here too, also for the comparison with earlier imports (see `corrected_rows.py`).
 
 Limits: one window of rows is in memory at a time (see `row_store.py`). Readings that no worker has read are not seen.
 """
 
 from __future__ import annotations
 
+import functools
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from edgewater.errors import EdgewaterError
 from edgewater.file_formats.planning.plan_description import format_timestamp
 from edgewater.install_advice import advise_install
-from edgewater.protocol.imported_rows import LiveReadings, RowKey, SeriesKey
+from edgewater.protocol.imported_rows import DeviceCorrections, ImportedRows, RowKey, SeriesKey
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.text.plurals import count_of
 
+from .corrected_rows import CorrectedImports, Place, pair_rows
 from .import_store import ImportStore
 from .row_store import Block, Label, RowStore, Window, select_overlapping
 from .series import Series, count_keys, find_time_range, group_keys
@@ -78,12 +81,12 @@ class _SeriesTally:
 class LiveComparison:
     """Compares the rows of a store with a lake. `get_lake` returns None if there is no lake here."""
 
-    def __init__(self, store: ImportStore, get_lake: Callable[[], LiveReadings | None]) -> None:
+    def __init__(self, store: ImportStore, get_lake: Callable[[], ImportedRows | None]) -> None:
         self._rows = RowStore(store)
         self._get_lake = get_lake
         self._lake_problem = ""
 
-    def _query_lake(self, query: Callable[[LiveReadings], T], default: T) -> T:
+    def _query_lake(self, query: Callable[[ImportedRows], T], default: T) -> T:
         """Return `default` from the first failure on, because a lake that is down must not hold back new rows."""
         if not self._lake_problem:
             try:
@@ -94,11 +97,62 @@ class LiveComparison:
                 self._lake_problem = str(error)
         return default
 
+    def _read_corrections(self, blocks: Iterable[Block]) -> Mapping[str, DeviceCorrections]:
+        devices = {block.label.device for block in blocks}
+        if not devices:
+            return {}
+        return self._query_lake(lambda lake: lake.read_corrections(devices), {})
+
+    def _read_overlapping_corrections(self, blocks: Sequence[Block]) -> dict[str, DeviceCorrections]:
+        """Return the corrections of the devices whose rows may have been changed within the times of `blocks`."""
+        corrections = self._read_corrections(blocks)
+        return {
+            block.label.device: corrections[block.label.device]
+            for block in _select_devices(blocks, corrections)
+            if corrections[block.label.device].overlaps(block.first, block.last)
+        }
+
+    def find_corrected_imports(self) -> dict[tuple[str, str], CorrectedImports]:
+        """Return the corrections that overlap the new rows, by device and stream."""
+        return {
+            (device, stream): CorrectedImports(corrections, functools.partial(self._select_present, device, stream))
+            for stream in (READINGS, READINGS_TEXT)
+            for device, corrections in self._read_overlapping_corrections(self._rows.find("new", stream=stream)).items()
+        }
+
+    def _select_present(self, device: str, stream: str, places: Collection[Place]) -> set[Place]:
+        """Return the places at which the lake has imported rows, or cannot tell."""
+        if not places:
+            return set()
+        times: dict[SeriesKey, list[int]] = {}
+        for name, time_us in places:
+            times.setdefault((device, name), []).append(time_us)
+
+        stored: dict[SeriesKey, Counter[RowKey]] = self._query_lake(lambda lake: lake.read_imported(stream, times), {})
+        present = {key[:2] for keys in stored.values() for key in keys}
+        cutoff_us = self._read_cutoff(stream)
+        return present | {(name, time_us) for name, time_us in places if time_us < cutoff_us}
+
+    def count_missed_corrections(self, import_id: int) -> Counter[str]:
+        """Count the import's queued rows that are in corrected periods, by a description of the correction."""
+        missed = Counter[str]()
+        for stream in (READINGS, READINGS_TEXT):
+            queued = self._rows.find("queued", import_id=import_id, stream=stream)
+            corrections = self._read_corrections(queued)
+            for block in _select_devices(queued, corrections):
+                for name, times, _ in self._rows.read(block):
+                    missed.update(
+                        corrections[block.label.device].count_missed(name, times, are_numbers=stream == READINGS)
+                    )
+        return missed
+
     def has_lost_rows(self, import_id: int) -> bool:
         """Return True if an import has skipped rows whose live readings were deleted since, other than by retention."""
         for stream in (READINGS, READINGS_TEXT):
-            for window in self._rows.read_windows(self._rows.find("live", import_id=import_id, stream=stream)):
-                live = self._read_live(stream, window)
+            skipped = self._rows.find("live", import_id=import_id, stream=stream)
+            corrections = self._read_overlapping_corrections(skipped)
+            for window in self._rows.read_windows(skipped):
+                live = self._read_live(stream, window, import_id, corrections)
                 for label, named in window.items():
                     if any(count_keys([series]) - live[label.device, name] for name, series in named.items()):
                         return True
@@ -110,7 +164,7 @@ class LiveComparison:
         for stream in (READINGS, READINGS_TEXT):
             if queued := self._rows.find("queued", import_id=import_id, stream=stream):
                 self._compare_stream(stream, queued, overlap)
-        overlap.unchecked = self._lake_problem or overlap.unchecked
+                overlap.unchecked = self._lake_problem or overlap.unchecked
         return overlap
 
     def _compare_stream(self, stream: str, queued: Sequence[Block], overlap: LiveOverlap) -> None:
@@ -125,13 +179,15 @@ class LiveComparison:
             for block in select_overlapping(self._rows.find("live", stream=stream), queued)
             if block.label.import_id == import_id or block.first < cutoff_us
         ]
+        corrections = self._read_overlapping_corrections(queued)
+
         # Most imports meet no live readings, and their blocks stay as they are.
-        devices = {device for device, _ in counts} | {block.label.device for block in earlier}
+        devices = {device for device, _ in counts} | {block.label.device for block in earlier} | corrections.keys()
         compared = _select_devices(queued, devices)
         earlier = _select_devices(earlier, {block.label.device for block in compared})
         tallies = {key: _SeriesTally(period, counts.get(key, 0)) for key, period in periods.items()}
         for window in self._rows.read_windows([*compared, *earlier], delete=compared):
-            live = self._read_live(stream, window)
+            live = self._read_live(stream, window, import_id, corrections)
             # The rows that the file had before it grew ("live") match before its new ones ("queued").
             for label in sorted(label for label in window if label.import_id == import_id):
                 overlap.skipped += self._match_block(label, window[label].values(), live, tallies)
@@ -180,12 +236,38 @@ class LiveComparison:
         """Return the time from which the lake knows all live readings."""
         return self._query_lake(lambda lake: lake.read_cutoff(stream), _END_OF_TIME_US)
 
-    def _read_live(self, stream: str, window: Window) -> dict[SeriesKey, Counter[RowKey]]:
-        """Return the live readings at the times of each series in a window."""
+    def _read_live(
+        self, stream: str, window: Window, import_id: int, corrections: Mapping[str, DeviceCorrections]
+    ) -> dict[SeriesKey, Counter[RowKey]]:
+        """Return the live readings at the times of each series in a window, in the form that the import has."""
         times: dict[SeriesKey, list[int]] = {}
+        own_keys: dict[str, list[RowKey]] = {}
         for label, named in window.items():
+            device = label.device
             for name, series in named.items():
-                times.setdefault((label.device, name), []).extend(series.times)
+                times.setdefault((device, name), []).extend(series.times)
+                if label.import_id == import_id and device in corrections and name in corrections[device].names:
+                    own_keys.setdefault(device, []).extend(series.iterate_keys())
+
+        forms: dict[str, dict[RowKey, list[RowKey]]] = {}
+        for device, keys in own_keys.items():
+            forms[device] = {key: corrections[device].list_forms(key) for key in keys}
+            for name, time_us in {form[:2] for key in keys for form in forms[device][key] if form[0] != key[0]}:
+                times.setdefault((device, name), []).append(time_us)
+
+        live = self._read_live_at(stream, window, times)
+        for device, keys in own_keys.items():
+            counters = [live[device, name] for name in sorted(corrections[device].names) if (device, name) in live]
+            live_keys = [key for counter in counters for key in counter.elements()]
+            for key, live_key in pair_rows(keys, live_keys, forms[device]):
+                live[device, live_key[0]][live_key] -= 1
+                live[device, key[0]][key] += 1
+        return live
+
+    def _read_live_at(
+        self, stream: str, window: Window, times: Mapping[SeriesKey, Sequence[int]]
+    ) -> dict[SeriesKey, Counter[RowKey]]:
+        """Return the live readings at `times`. The window's skipped rows stand in for those that have expired."""
         if not times:
             return {}
         live = {key: Counter[RowKey]() for key in times}

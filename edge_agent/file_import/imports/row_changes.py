@@ -19,6 +19,7 @@ from edgewater.system.files.durable_folders import sync_folder
 from edgewater.system.shared_files.import_folders import DeletionNote, read_deletion_notes
 from edgewater.text.name_patterns import make_matcher
 
+from .corrected_rows import CorrectedImports, SeriesByHolder
 from .import_store import ImportStore
 from .overlap import Conflict, compare_series
 from .row_store import Block, Label, Role, RowStore, Window, select_overlapping
@@ -51,6 +52,19 @@ def _find_span(blocks: Sequence[Block]) -> tuple[int, int]:
 
 def _count_readings(label: Label, rows: int) -> int:
     return 0 if label.stream == DEAD_LETTERS else rows
+
+
+def _index_stored_rows(window: Window, import_id: int) -> tuple[SeriesByHolder, SeriesByHolder]:
+    """Return a window's sent rows, and those of them that stand for earlier rows of the import."""
+    stored: dict[str, dict[int, Series]] = {}
+    taken: dict[str, dict[int, Series]] = {}
+    for label, named in window.items():
+        for name, series in named.items():
+            if label.role == "sent":
+                stored.setdefault(name, {})[label.holder] = series
+            if label.role != "new" and label.import_id == import_id:
+                taken.setdefault(name, {})[label.holder] = series
+    return stored, taken
 
 
 class RowChanges:
@@ -97,11 +111,13 @@ class RowChanges:
         """Queue the new rows without comparing them."""
         self._rows.set_role(self._rows.find("new"), "queued")
 
-    def queue_differences(self, import_id: int, other_tables: Collection[int]) -> Overlap:
+    def queue_differences(
+        self, import_id: int, other_tables: Collection[int], corrected: Mapping[tuple[str, str], CorrectedImports]
+    ) -> Overlap:
         """Queue the new rows that are not stored yet, and remove the stored rows that they contradict.
 
         The texts of the imports `other_tables` are never contradicted: the tables of a file often have a column that
-        labels them.
+        labels them. `corrected` has the lake's corrections by device and stream.
         """
         overlap = Overlap()
         for blocks in _group_blocks(self._rows.find("new")):
@@ -110,33 +126,44 @@ class RowChanges:
             new = select_overlapping(blocks, sent)
             shared = self._find_near(new, "shared", import_id=import_id)
             protected = other_tables if new[0].label.stream == READINGS_TEXT else ()
+            corrections = corrected.get((new[0].label.device, new[0].label.stream))
             for window in self._rows.read_windows([*new, *sent, *shared], delete=[*new, *sent]):
-                self._compare_window(window, new[0].label, protected, overlap)
+                self._compare_window(window, new[0].label, protected, corrections, overlap)
         self.queue_all()
         return overlap
 
-    def _compare_window(self, window: Window, new_label: Label, protected: Collection[int], overlap: Overlap) -> None:
-        stored: dict[str, dict[int, Series]] = {}
-        taken: dict[str, dict[int, Series]] = {}
-        for label, named in window.items():
-            for name, series in named.items():
-                if label.role == "sent":
-                    stored.setdefault(name, {})[label.holder] = series
-                if label.role != "new" and label.import_id == new_label.import_id:
-                    taken.setdefault(name, {})[label.holder] = series
-        results: dict[Label, list[Series]] = {}
+    def _compare_window(
+        self,
+        window: Window,
+        new_label: Label,
+        protected: Collection[int],
+        corrections: CorrectedImports | None,
+        overlap: Overlap,
+    ) -> None:
+        stored, taken = _index_stored_rows(window, new_label.import_id)
+        new = window.get(new_label, {})
         contradicted: dict[int, dict[str, Counter[RowKey]]] = {}
-        for name, series in window.get(new_label, {}).items():
+        if corrections is not None:
+            new, conflicts = corrections.restore_sent_forms(new, stored, taken)
+            for key, conflict in conflicts:
+                if conflict.holder not in protected:
+                    contradicted.setdefault(conflict.holder, {}).setdefault(key[0], Counter())[key] += 1
+                    overlap.replaced[conflict.holder] += 1
+                    overlap.examples.setdefault(conflict.holder, (new_label.device, conflict))
+
+        results: dict[Label, list[Series]] = {}
+        for name, series in new.items():
             comparison = compare_series(series, stored.get(name, {}), taken.get(name, {}), protected)
             results.setdefault(new_label._replace(role="queued"), []).extend(comparison.fresh)
             for holder, identical in comparison.identical.items():
                 results.setdefault(new_label._replace(role="shared", holder=holder), []).extend(identical)
                 overlap.identical += count_rows(identical)
             for holder, keys in comparison.contradicted.items():
-                contradicted.setdefault(holder, {})[name] = keys
+                contradicted.setdefault(holder, {}).setdefault(name, Counter()).update(keys)
                 overlap.replaced[holder] += keys.total()
             if comparison.example:
                 overlap.examples.setdefault(comparison.example.holder, (new_label.device, comparison.example))
+
         for label, block in results.items():
             self._rows.add(label, block)
         for label, named in window.items():

@@ -6,7 +6,7 @@ The worker reads the log only when somebody waits for it, so rows are usually st
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,7 @@ from edgewater import limits
 from edgewater.file_formats import FileOptions, FileSource, Question
 from edgewater.protocol import columns, wire
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater.protocol.imported_rows import RowKey, RowRange, SeriesKey, Sessions
+from edgewater.protocol.imported_rows import DeviceCorrections, RowKey, RowRange, SeriesKey, Sessions
 from edgewater.protocol.names import new_epoch
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
@@ -266,6 +266,9 @@ class MemoryImportHarness(ImportHarness):
             if (tag, stream) == ("live", table) and key[1] in times.get((device, key[0]), ()):
                 live.setdefault((device, key[0]), Counter())[key] += 1
         return live
+
+    def read_corrections(self, devices: Iterable[str]) -> dict[str, DeviceCorrections]:
+        return {}
 
     def check_deletable(self, ranges: Sequence[RowRange]) -> None:
         """Nothing expires."""
