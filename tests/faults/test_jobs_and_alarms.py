@@ -140,6 +140,9 @@ def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twi
                 2 * DEADLINE_S,
                 service,
             )
+            if service == "worker":
+                engine = until(lambda: {status(up, "engine").get("pid")} - killed, 2 * DEADLINE_S, "its engine")
+                killed |= engine  # It ends with its worker.
             killed.add(pid := status(up, service)["pid"])
             os.kill(pid, signal.SIGKILL)
 
