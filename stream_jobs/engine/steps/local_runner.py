@@ -45,9 +45,12 @@ def describe_job(job: Job) -> JobDescription:
 
 def override_keys(job: Job, keys: Mapping[str, Sequence[str]]) -> None:
     """Give the steps of `job` the `keys` of their first tables, which differ if a new key was refused."""
-    job.stateful_steps = [
-        dataclasses.replace(step, key=tuple(keys.get(step.tables[0], step.key))) for step in job.stateful_steps
-    ]
+    steps = []
+    for step in job.stateful_steps:
+        key = tuple(keys.get(step.tables[0], step.key))
+        # A copy of the step would repeat the warnings about its state.
+        steps.append(step if key == step.key else dataclasses.replace(step, key=key))
+    job.stateful_steps = steps
 
 
 class LocalRunner:

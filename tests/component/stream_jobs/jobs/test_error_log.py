@@ -89,6 +89,8 @@ def test_each_kit_logs_a_tuple_once_for_each_field(caplog):
         caplog.clear()
         kit = JobKit(job)
         kit.feed("positions", [{"aisle": 1, "device": device} for device in "aabb"])
+        assert kit.dead_letters == []
+        kit.advance("1 min")
 
         assert kit.dead_letters == []
         subjects = [message.partition(" has a tuple")[0] for message in caplog.messages]
