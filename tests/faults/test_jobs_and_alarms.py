@@ -142,7 +142,7 @@ def test_job_results_and_alarms_match_the_model_after_each_service_is_killed_twi
             )
             if service == "worker":
                 engine = until(lambda: {status(up, "engine").get("pid")} - killed, 2 * DEADLINE_S, "its engine")
-                killed |= engine  # It ends with its worker.
+                killed.update(engine)  # It ends with its worker.
             killed.add(pid := status(up, service)["pid"])
             os.kill(pid, signal.SIGKILL)
 
