@@ -68,7 +68,8 @@ SCHEMA = pa.schema(
         *(merged_column(name, TIME) for name in ("since", "until", "condition_since", "condition_until")),
         *(merged_column(name, pa.float64()) for name in ("value", "bound")),
         merged_column("stream"),
-        merged_column("told"),
+        *map(merged_column, ("told", "not_told")),
+        merged_column("late", pa.bool_()),
         merged_column("confirmation_told", pa.bool_()),
         # The columns that users write:
         *map(merged_column, ("confirmed_by", "closed_by", "note")),

@@ -14,7 +14,7 @@ Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta, tzinfo
 from typing import Any
 
@@ -39,8 +39,8 @@ __all__ = ["AlarmRecord", "AlarmTracker"]
 
 HISTORY_PERIOD = timedelta(days=30)
 _KEYS_MAX = 10_000
-_NOTIFY_AGE_MAX = timedelta(days=1)
-"""An alarm that had ended longer ago than this when it was detected is stored, but nobody is notified."""
+_LATE_AFTER = timedelta(days=1)
+"""An alarm that had ended longer ago than this when it was detected is late, and goes only to mail and chat."""
 
 
 class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
@@ -67,6 +67,9 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     subject: str
     since: datetime
     told: str
+    not_told: str | None = None
+    """The receivers that were left out because the alarm was already over, and the reason."""
+    late: bool | None = None
     until: datetime | None = None
     value: float | None = None
     bound: float | None = None
@@ -97,6 +100,8 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
 
         period = " to ".join(format_alarm_time(at, zone) for at in (self.since, self.until or self.since))
         text = f"Over: {self.subject}, {period}"
+        if self.late:
+            text += ", detected late"
         return f"{text} ({self.reason})" if self.reason else text
 
 
@@ -235,7 +240,7 @@ class AlarmTracker:
                 entry.condition_until = entry.condition_since
                 self._announce_end(entry, "taken back")
         for occurrence in new:
-            self._create_alarm(occurrence, now)
+            self._create_alarm(occurrence, now, may_be_imported=evaluation.may_be_imported)
 
     def _continue_alarm(
         self, occurrence: Occurrence, candidates: list[AlarmRecord], is_match: Callable[[AlarmRecord, Occurrence], bool]
@@ -272,7 +277,7 @@ class AlarmTracker:
         for entry in unmatched.values():
             self._end(entry, now)
 
-    def _create_alarm(self, occurrence: Occurrence, now: datetime) -> None:
+    def _create_alarm(self, occurrence: Occurrence, now: datetime, *, may_be_imported: bool = False) -> None:
         age = now - (occurrence.until or now)
         if age >= HISTORY_PERIOD:
             return  # It may be in the table already, and is too old to be matched.
@@ -281,7 +286,6 @@ class AlarmTracker:
         details = self._device_details(occurrence.device)
         text, subject = occurrence.format_texts(details, self._rules.message_zone)
         condition_since, condition_until = _get_period(occurrence)
-        should_notify = condition_until is None or (condition_until >= self._first_run_at and age <= _NOTIFY_AGE_MAX)
         recipients = self._router.choose_recipients(occurrence)
         entry = AlarmRecord(
             alarm=self._last_number + 1,
@@ -298,7 +302,8 @@ class AlarmTracker:
             since=occurrence.since,
             value=occurrence.value,
             bound=occurrence.bound,
-            told="\n".join(recipients.names) if should_notify else "",
+            told="\n".join(recipients.names),
+            late=age > _LATE_AFTER,
             summaries=recipients.summaries or None,
             condition_since=condition_since,
             condition_until=condition_until,
@@ -309,7 +314,28 @@ class AlarmTracker:
         if occurrence.until is None:
             self.events.append((entry, "raised", text))
         else:
+            self._limit_receivers(entry, may_be_imported=may_be_imported)
             self._announce_over(entry, occurrence.until, occurrence.reason)
+
+    def _limit_receivers(self, entry: AlarmRecord, *, may_be_imported: bool) -> None:
+        """Leave out the receivers that must not get an alarm that was over when it was detected, and record why."""
+        receivers = self._rules.receivers
+        allowed: Collection[str] = ()
+        if entry.condition_until is not None and entry.condition_until < self._first_run_at:
+            reason = "it ended before the alarm service first ran"
+        elif entry.late and may_be_imported:
+            reason = f"it was over a day late and may be from an import, since {entry.stream} has no column function"
+        elif entry.late:
+            allowed = [name for name, receiver in receivers.items() if receiver.is_person]
+            reason = "only mail and chat get an alarm that is over a day late"
+        else:
+            allowed = receivers
+            reason = "no function is called for an alarm that is already over"
+
+        names = entry.told.splitlines()
+        entry.told = "\n".join(name for name in names if name in allowed)
+        if left_out := [name for name in names if name not in allowed]:
+            entry.not_told = f"{', '.join(left_out)} ({reason})"
 
     def _end(self, entry: AlarmRecord, until: datetime, reason: str | None = None) -> None:
         """Record that the alarm's condition no longer holds, and end the alarm if it is open."""

@@ -22,6 +22,7 @@ __all__ = [
     "is_sequenced",
     "is_stream",
     "list_value_columns",
+    "marks_imports",
     "select_readings",
     "select_values",
 ]
@@ -115,6 +116,13 @@ def is_sequenced(snapshot: InternalSnapshot, table: str) -> bool:
     # These jobs may hold a row back, and write it after a later one.
     is_delayed = any(entry.name == table and entry.kind in ("final", "keyed") for entry in snapshot.catalog)
     return has_positions and not is_delayed
+
+
+def marks_imports(snapshot: InternalSnapshot, stream: str) -> bool:
+    """Return True if the imported rows of `stream` can be told from live ones."""
+    if not stream:
+        return True
+    return stream in snapshot.tables and _has_column(_get_columns(snapshot, stream), "function", "string")
 
 
 def get_arrival_column(snapshot: InternalSnapshot, table: str) -> str:

@@ -282,6 +282,8 @@ def _list_alarms(arguments: argparse.Namespace) -> int:
         for alarm in alarms
     ]
     print_table(rows, "no alarm is open or changed in the last day")
+    for not_told, count in Counter(filter(None, (alarm.get("not_told") for alarm in alarms))).items():
+        print(f"not notified of {count_of(count, 'alarm')}: {not_told}", file=sys.stderr)
     return 0
 
 

@@ -5,7 +5,7 @@ its own thread, so a destination that hangs does not delay the others.
 
 Programs receive each message separately and in order. People (mail and chat) receive combined messages. Notifications
 that arrive within BATCH_DELAY_S, during quiet hours, or after the hourly limit is reached go into the next message.
-Those that are obsolete by then are left out.
+Those that are obsolete by then are left out. Late alarms come last in a message, and never hold back a current one.
 
 Guarantees: delivery is at least once, and each message has an id. A message that fails or is refused is retried with
 backoff, and is listed in `problems` meanwhile. A refused message delays only the later messages of its own alarm. The
@@ -20,10 +20,11 @@ import functools
 import logging
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from enum import Enum, auto
 
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
@@ -77,6 +78,24 @@ def run_in_thread(attempt: DeliveryAttempt) -> None:
     threading.Thread(target=attempt.run, name=f"to-{attempt.receiver.name}", daemon=True).start()
 
 
+class _Budget(Enum):
+    """Each allows `per_hour` messages, so that less urgent alarms cannot use up those of more urgent ones."""
+
+    CRITICAL = auto()
+    ORDINARY = auto()
+    LATE = auto()
+
+
+def _choose_budget(receiver: Receiver, messages: list[Notification]) -> _Budget:
+    """Return the budget that pays for sending `messages` together."""
+    if not receiver.is_person:
+        return _Budget.ORDINARY
+    current = [message for message in messages if not message.is_late]
+    if not current:
+        return _Budget.LATE
+    return _Budget.CRITICAL if any(message.is_critical for message in current) else _Budget.ORDINARY
+
+
 @dataclass(slots=True)
 class _Retry:
     """The consecutive failures of a destination, or the refusals of a message."""
@@ -100,8 +119,7 @@ class _Queue:
     failure: _Retry | None = None
     refusals: dict[str, _Retry] = field(default_factory=dict)
     """The refused messages, by id."""
-    sent_s: dict[bool, deque[float]] = field(default_factory=lambda: {False: deque(), True: deque()})
-    """The send times, keyed by whether the message was critical. Minor alarms cannot use up the critical allowance."""
+    sent_s: dict[_Budget, deque[float]] = field(default_factory=lambda: defaultdict(deque))
 
     def apply_settings(self, settings: Receiver) -> None:
         """Retry at once after an edit of the settings, which may have been the remedy."""
@@ -110,8 +128,8 @@ class _Queue:
                 retry.due_s = float("-inf")
         self.settings = settings
 
-    def is_below_rate_limit(self, per_hour: int, now_s: float, *, critical: bool) -> bool:
-        sent_s = self.sent_s[critical]
+    def is_below_rate_limit(self, per_hour: int, now_s: float, budget: _Budget) -> bool:
+        sent_s = self.sent_s[budget]
         while sent_s and sent_s[0] < now_s - _HOUR_S:
             sent_s.popleft()
         return not per_hour or len(sent_s) < per_hour
@@ -219,8 +237,7 @@ class NotificationSender:
         if is_finished:
             queue.attempt = None
             if attempt.is_any_accepted and attempt.error is None:
-                is_critical = attempt.receiver.is_person and any(message.is_critical for message in attempt.messages)
-                queue.sent_s[is_critical].append(now_s)
+                queue.sent_s[_choose_budget(attempt.receiver, attempt.messages)].append(now_s)
 
         error = attempt.error if is_finished else None
         is_stalled = not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S
@@ -260,8 +277,10 @@ class NotificationSender:
             if queue.failure is not None and now_s < queue.failure.due_s:
                 continue
 
-            # Alarms go before exported rows, because there may be many rows.
-            messages = sorted(waiting.values(), key=lambda message: (message.through is not None, message.position))
+            # Late alarms and exported rows go last, because there may be many.
+            messages = sorted(
+                waiting.values(), key=lambda item: (item.through is not None, item.is_late, item.position)
+            )
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
             if receiver.is_person and due and now_s - self._made_s[due[0].id] < BATCH_DELAY_S:
                 continue  # More alarms may follow, which then share one message.
@@ -273,7 +292,7 @@ class NotificationSender:
                 outbox.record_outcome(message, reason, now)
 
             remaining = [message for message in due if message.id in waiting]
-            if due := _hold_back_refused(receiver, queue, remaining, now_s):
+            if due := _choose_batch(receiver, queue, remaining, now_s):
                 queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
                 for message in queue.attempt.messages:
                     message.is_untried = False
@@ -298,18 +317,17 @@ def _select_due(
     receiver: Receiver, queue: _Queue, waiting: list[Notification], tracker: AlarmTracker, now: datetime, now_s: float
 ) -> list[Notification]:
     """Return the messages that may be sent now, given rate limits, quiet hours and mutes."""
-    has_allowance = {
-        critical: queue.is_below_rate_limit(receiver.per_hour, now_s, critical=critical) for critical in (True, False)
-    }
+    has_allowance = {budget: queue.is_below_rate_limit(receiver.per_hour, now_s, budget) for budget in _Budget}
     if not receiver.is_person:
-        return waiting if has_allowance[False] else []
+        return waiting if has_allowance[_Budget.ORDINARY] else []
 
     is_quiet = receiver.quiet is not None and now in receiver.quiet
     due = []
     for message in waiting:
         is_muted = tracker.is_muted(message.number, message.key, now)
         may_disturb = message.is_critical or not is_quiet
-        if has_allowance[message.is_critical] and may_disturb and not is_muted:
+        is_allowed = message.is_late or has_allowance[_choose_budget(receiver, [message])]  # See `_choose_batch()`.
+        if is_allowed and may_disturb and not is_muted:
             due.append(message)
     return due
 
@@ -347,9 +365,20 @@ def _find_obsolete(
             obsolete.append((message, "taken back before it was sent"))
         elif receiver.is_person and message is start and end is not None:
             obsolete.append((message, "over before it was sent"))
+        elif message.is_late and not receiver.is_person:  # The receiver was edited meanwhile.
+            obsolete.append((message, "dropped: only mail and chat get late alarms"))
         elif receiver.over and message.is_end and _get_topic(receiver, message.fields) in list_lit_topics():
             obsolete.append((message, "another alarm lasts"))
     return obsolete
+
+
+def _choose_batch(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:
+    """Return the messages of the next attempt. Once their budget is spent, late ones only accompany current ones."""
+    batch = _hold_back_refused(receiver, queue, due, now_s)
+    is_all_late = all(message.is_late for message in batch)
+    if is_all_late and not queue.is_below_rate_limit(receiver.per_hour, now_s, _Budget.LATE):
+        return _hold_back_refused(receiver, queue, [message for message in due if not message.is_late], now_s)
+    return batch
 
 
 def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:

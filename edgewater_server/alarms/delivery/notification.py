@@ -64,6 +64,8 @@ class Notification:
     """The place of an alarm's message in the order of sending. `made_at` goes back when the clock is set back."""
     is_untried: bool = False
     """True if the message certainly has not arrived. That is unknown after any attempt, and after a restart."""
+    is_late: bool = False
+    """True if its alarm had ended over a day before it was detected."""
 
     @property
     def key(self) -> AlarmKey:

@@ -42,6 +42,7 @@ _SCHEMA = pa.schema(
         ),
         *map(merged_column, (*FIELDS, "answer", "failure")),
         merged_column("position", pa.int64(), "min"),
+        merged_column("late", pa.bool_()),
     ]
 )
 _WAITING = "(sent_at IS NULL OR answer = '')"
@@ -94,6 +95,7 @@ class NotificationOutbox:
             row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
         )
         if row["is_waiting"]:
+            message.is_late = bool(row.get("late"))
             message.failure = row.get("failure") or ""
             message.failed_at = row.get("failed_at")
             self.add(message)
@@ -156,7 +158,13 @@ class NotificationOutbox:
                 fields["event"] = event
                 fields["text"] = text if version is entry else version.format_event(event, zone, SOMEBODY)
                 message = Notification(
-                    message_id, destination, made_at, fields, position=self._last_position, is_untried=True
+                    message_id,
+                    destination,
+                    made_at,
+                    fields,
+                    position=self._last_position,
+                    is_untried=True,
+                    is_late=bool(entry.late),
                 )
                 self._store(message)
 
@@ -202,7 +210,14 @@ class NotificationOutbox:
 
         self.add(message)
         self._update_routes(message, "")
-        self._write(message, made_at=message.made_at, position=message.position, **message.fields, **columns)
+        self._write(
+            message,
+            made_at=message.made_at,
+            position=message.position,
+            late=message.is_late,
+            **message.fields,
+            **columns,
+        )
 
     def _write(self, message: Notification, **columns: Any) -> None:
         self._rows.setdefault((message.id, message.destination), {}).update(columns)

@@ -59,7 +59,8 @@ def _shorten(messages: Sequence[Notification], fits: Callable[[str], bool]) -> t
     texts = [_MARKUP.sub("\\g<0>\u200b", message.fields["text"]) for message in messages]
     if fits(whole := "\n".join(texts)):
         return whole, set(range(len(texts)))
-    ranked = sorted(range(len(texts)), key=lambda index: (messages[index].is_end, not messages[index].is_critical))
+    ranks = [(message.is_late, message.is_end, not message.is_critical) for message in messages]
+    ranked = sorted(range(len(texts)), key=lambda index: ranks[index])
 
     def join(lines: list[str]) -> str:
         text = "\n".join(lines)

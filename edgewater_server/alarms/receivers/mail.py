@@ -75,7 +75,7 @@ def _build_mail(receiver: Receiver, messages: Sequence[Notification]) -> EmailMe
     mail = EmailMessage(email.policy.default.clone(cte_type="7bit"))
     mail["From"] = receiver.mail["from"]
     mail["To"] = receiver.places[0]
-    mail["Date"] = format_datetime(messages[-1].made_at)
+    mail["Date"] = format_datetime(max(message.made_at for message in messages))
     first = " ".join(messages[0].fields["text"].split())[:_SUBJECT_CHARACTERS_MAX]
     mail["Subject"] = _Subject(first if len(messages) == 1 else f"{len(messages)} alarms: {first}")
     mail["Message-ID"] = f"<{messages[0].id}-{len(messages)}@edgewater>"

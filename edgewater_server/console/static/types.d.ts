@@ -224,6 +224,7 @@ declare namespace Api {
     until: string | null;
     muted_until: string | null;
     told: string;
+    not_told?: string | null;
     confirmed_by: string | null;
     note: string | null;
   }
@@ -409,6 +410,8 @@ declare namespace Api {
     sites: string[];
     labels: string[];
     panels: (PanelResult | { pending: true } | null)[];
+    /** For each table of a job, the indexes of the panels that show it. A preview has none. */
+    downloads?: number[][];
   }
 
   // Deployments

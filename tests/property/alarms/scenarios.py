@@ -47,7 +47,7 @@ def generate_scenario(seed: int) -> list[op.Operation]:
 
 def _is_step_exact(before_s: int, after_s: int) -> bool:
     """Return False if a step between these errors of the server's clock changes what is promised for OWN_CLOCKS."""
-    is_a_day_behind = after_s > 80_000  # Nobody is told of what was over a day ago.
+    is_a_day_behind = after_s > 80_000  # The witness is a program, and gets no alarm that is over a day late.
     is_reordered = after_s < -60 <= before_s < 0  # Arrival times take over from timestamps that were ahead of them.
     return not (is_a_day_behind or is_reordered)
 

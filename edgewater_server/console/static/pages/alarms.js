@@ -66,18 +66,23 @@ function alarmLink({ device, site, state, severity, rule, text }) {
   return html`<span class="line">${state === "raised" && severityMark(severity)}${link}</span>`;
 }
 
+/** @param {Api.Alarm} alarm */
+function describeReceivers(alarm) {
+  return soft([
+    onPhone("notified "),
+    safeText(alarm.told || "nobody"),
+    parseTime(alarm.muted_until) > now() && ", muted",
+    alarm.not_told && html`<div>Not notified: ${safeText(alarm.not_told)}</div>`,
+  ]);
+}
+
 /** @type {Column<Api.Alarm>[]} */
 const ALL_COLUMNS = [
   { heading: "No.", isShort: true, cell: (alarm) => alarm.alarm },
   { heading: "Alarm", slot: "top-left", cell: alarmLink },
   { heading: "Site", cell: (alarm) => html`<div class="site-name">${safeText(alarm.site)}</div>` },
   { heading: "Since", slot: "top-right", isShort: true, cell: (alarm) => moment(parseTime(alarm.since)) },
-  {
-    heading: "Notified",
-    slot: "bottom-left",
-    cell: (alarm) =>
-      soft([onPhone("notified "), safeText(alarm.told || "nobody"), parseTime(alarm.muted_until) > now() && ", muted"]),
-  },
+  { heading: "Notified", slot: "bottom-left", cell: describeReceivers },
 ];
 const COLUMNS = ALL_COLUMNS.filter(({ heading }) => !isLimited || heading === "Alarm" || heading === "Since");
 

@@ -25,6 +25,15 @@ def test_storm_is_shortened_to_the_services_limit_with_critical_alarms_and_a_cou
     assert outcomes == [SENT] * (shown - 1) + [COUNTED] * (len(storm) - shown) + [SENT]
 
 
+def test_late_alarms_do_not_push_a_current_one_out_of_the_message(tmp_path) -> None:
+    late = message(text="warm " * 20, event="ended", severity="critical")
+    late.is_late = True
+    with web_server() as web:
+        receiver = load_receiver(tmp_path, f'chat = "json://{web.address}"')
+        outcomes = send(receiver, message(text="cold " * 20, event="ended"), *[late] * 100)
+    assert (outcomes[0], outcomes[-1]) == (SENT, COUNTED)
+
+
 def test_single_text_that_is_too_long_is_cut(tmp_path) -> None:
     with web_server() as web:
         outcomes = send(load_receiver(tmp_path, f'chat = "json://{web.address}"'), message(text="ü" * 3000), message())
