@@ -2,6 +2,7 @@
 // a slow one holds up no other.
 
 import { get, pause, post, whileLoading } from "../../shared/api.js";
+import { isLimited } from "../../shared/audience.js";
 import { getDataKey, getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { settle } from "../../shared/hooks.js";
 import { useLayoutEffect, useState } from "../../shared/preact.js";
@@ -23,7 +24,7 @@ import { ROWS_MAX } from "./panels/show_all.js";
  * @property {Api.DashboardData} [answer] The last one.
  * @property {number} answeredAtMs By the browser's clock.
  * @property {ApiError} [error] Why the last request failed.
- * @property {Map<string, { result: Api.PanelResult, viewKey: string }>} results By the panels' data keys.
+ * @property {Map<string, { result: Api.PanelResult, viewKey: string }>} results By the panels' result keys.
  */
 
 const CHECK_INTERVAL_S = 2;
@@ -46,6 +47,15 @@ function request(source, { range, selection, showsAll }, panels) {
 }
 
 /**
+ * A limited viewer gets panels without their tables and selectors, so two that look equal can have different data.
+ * @param {Api.Panel} panel
+ * @param {number | undefined} index
+ */
+function getResultKey(panel, index) {
+  return isLimited ? `${index} ${getDataKey(panel)}` : getDataKey(panel);
+}
+
+/**
  * @param {Board} board
  * @param {Api.DashboardData} answer
  * @param {string} viewKey
@@ -54,7 +64,7 @@ function request(source, { range, selection, showsAll }, panels) {
 function mergeAnswer(board, answer, viewKey) {
   /** @type {Board["results"]} */
   const results = new Map();
-  for (const [index, key] of answer.dashboard.panels.map(getDataKey).entries()) {
+  for (const [index, key] of answer.dashboard.panels.map(getResultKey).entries()) {
     const result = answer.panels[index];
     const entry = result && !("pending" in result) ? { result, viewKey } : (results.get(key) ?? board.results.get(key));
     if (entry) {
@@ -143,7 +153,7 @@ export function useBoard(source, view) {
    * @param {Api.Panel} panel
    */
   const getData = (panel) => {
-    const entry = board.results.get(getDataKey(panel));
+    const entry = board.results.get(getResultKey(panel, board.answer?.dashboard.panels.indexOf(panel)));
     return { result: entry?.result, isLoading: entry?.viewKey !== viewKey, answer: board.answer };
   };
   return { ...board, getData, reload: () => setReloads((count) => count + 1) };
