@@ -17,7 +17,8 @@
     POST /api/ask, /api/csv     run {"sql": ...} and return the first rows, or all rows as CSV
     POST /api/arrow             the queries of `edgewater.open("https://...")`; see arrow_api.py
     POST /api/xlsx              run {"sql": ...} and return all rows as an Excel workbook
-    GET  /api/download          readings as a file; ?format=csv|xlsx &stream=, and a dashboard's range and devices
+    GET  /api/download          readings as a file; ?format=csv|xlsx &stream=, and a dashboard's range and devices;
+                                with &dashboard= &panel= instead of &stream=, the results of jobs that panels show
     GET  /api/import/ID         the progress of a file import
 
 Every request that changes something is a POST below /api/do/:
@@ -60,6 +61,7 @@ from edgewater.protocol.fixed_phrases import is_pause
 from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
 from edgewater_server.console.access.security_middleware import SecurityMiddleware
+from edgewater_server.console.dashboards.errors import UnknownDashboardError
 from edgewater_server.console.devices.device_list import DeviceListCache
 from edgewater_server.console.imports.import_api import ImportManager
 from edgewater_server.console.monitoring.monitoring_api import build_monitoring_routes
@@ -364,12 +366,16 @@ class ConsoleApp:
         return ReadingDownloads()
 
     def _get_download(self, request: Request) -> Response:
-        snapshot = self.get_snapshot().with_timezone(self._choose_timezone(request))
+        snapshot = self._get_local_snapshot()
+        timezone = self._choose_timezone(request)
         with self._lock:
             downloads = self._downloads
 
         user, visible = request.scope["user"], request.scope["visible"]
-        return _send_download(downloads.write(snapshot, request.query_params, user, visible, time.time()))
+        try:
+            return _send_download(downloads.write(snapshot, request.query_params, user, visible, time.time(), timezone))
+        except UnknownDashboardError as error:
+            return JSONResponse({"error": str(error)}, 404)
 
     async def _serve_dashboard_request(self, handler: DashboardHandler, request: Request) -> Response:
         user, visible = request.scope["user"], request.scope["visible"]

@@ -17,6 +17,7 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 from edgewater_server.console.busy_error import BusyError
 from edgewater_server.console.json_response import send_json
+from edgewater_server.console.sql.download_file import DownloadTooLargeError
 from lake.query.errors import NotOneSelectError, UnknownColumnError, UnknownFunctionError, UnknownTableError
 from lake.timestamps import MissingZoneError
 
@@ -91,6 +92,7 @@ def may_reveal(error: Exception) -> bool:
         RejectError,
         LimitError,
         BusyError,
+        DownloadTooLargeError,
         MissingZoneError,
         NotOneSelectError,
         UnknownColumnError,

@@ -29,6 +29,7 @@ __all__ = [
     "ValuePanel",
     "decode_dashboard",
     "get_stream",
+    "group_job_panels",
     "runs_user_sql",
 ]
 
@@ -156,6 +157,15 @@ def get_stream(panel: Panel) -> str:
     if isinstance(panel, ChartPanel | ValuePanel):
         return panel.stream or ""
     return ""
+
+
+def group_job_panels(dashboard: Dashboard) -> list[list[int]]:
+    """Return, for each table or view of a job, the indexes of the panels that show it."""
+    indexes: dict[str, list[int]] = {}
+    for index, panel in enumerate(dashboard.panels):
+        if stream := get_stream(panel):
+            indexes.setdefault(stream, []).append(index)
+    return [*indexes.values()]
 
 
 def runs_user_sql(panel: Panel) -> bool:

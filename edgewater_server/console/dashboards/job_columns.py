@@ -11,7 +11,7 @@ Limits: a query returns at most BUCKETS_MAX buckets.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -22,13 +22,14 @@ from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import UNSET_CLOCK
 from edgewater.text.suggestions import find_closest_name
 from edgewater_server.console.devices.stream_columns import POSITION_COLUMNS
+from edgewater_server.console.reading_kinds.periods import format_time
 from edgewater_server.console.sql.query_api import MEMORY_BYTES
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.query.table_listing import ListedTable, list_tables
 from lake.tables.schema import BUILTIN_TABLES
-from lake.tables.sql_quoting import quote_identifier
+from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = ["Bucket", "JobTable", "list_job_columns", "open_job_table"]
 
@@ -99,6 +100,45 @@ class JobTable:
         self._schema = table.schema
         self._limits = limits
 
+    @property
+    def timezone(self) -> str:
+        """The zone in which its queries must run."""
+        return self._snapshot.timezone
+
+    def check_column(self, name: str, *, with_text: bool) -> None:
+        """Raise RejectError if a panel cannot show the column."""
+        self._select_cell(name, with_text=with_text)
+
+    def build_rows_sql(self, columns: Mapping[str, set[str] | None], start_s: int, end_s: int) -> str:
+        """Return a SELECT of `ts`, `device` and `columns`, which has the devices of each column, or None for all.
+
+        A cell of any other device is null, and a row without a value is left out.
+        """
+        device_sets = [devices for devices in columns.values() if devices is not None]
+        all_devices = set[str]().union(*device_sets) if len(device_sets) == len(columns) else None
+
+        is_date = any(field.name.lower() == "ts" and pa.types.is_date(field.type) for field in self._schema)
+        cells = ["ts AS ts" if is_date else "ts::TIMESTAMPTZ AS ts", "device::VARCHAR AS device"]
+        tests = []
+        for name, devices in columns.items():
+            cell, is_number = self._select_cell(name, with_text=True)
+            is_shown = _build_value_test(cell, is_number=is_number)
+            if devices != all_devices:
+                is_shown += f" AND {_build_device_test(devices)}"
+            tests.append(f"({is_shown})")
+            if name.lower() != "device":
+                cells.append(f"CASE WHEN {is_shown} THEN {cell} END AS {quote_identifier(name)}")
+
+        rows = self._filter_rows(format_time(start_s), format_time(end_s), _build_device_test(all_devices))
+        return f"SELECT {', '.join(cells)} {rows} AND ({' OR '.join(tests)}) ORDER BY ALL"
+
+    def _filter_rows(self, start: str, end: str, device_test: str) -> str:
+        # The planner skips files by these plain conditions, also through a view.
+        conditions = [f"ts >= {start}", f"ts < {end}", device_test]
+        if UNSET_CLOCK in self._schema.names:
+            conditions.append(f"{UNSET_CLOCK} IS NULL")
+        return f"FROM {quote_identifier(self._name)} WHERE {' AND '.join(conditions)}"
+
     def query_buckets(
         self, devices: Sequence[str] | None, names: Sequence[str], edges_s: Sequence[int], *, with_text: bool = False
     ) -> dict[tuple[str, str], list[Bucket]]:
@@ -132,12 +172,8 @@ class JobTable:
             cells.append(f"{cell} AS cell_{index}")
             aggregates.append(f"{_build_figures(f'cell_{index}', is_number=is_number)} AS figures_{index}")
 
-        # The planner skips files by these plain conditions, also through a view.
-        conditions = ["ts >= $from", "ts < $to", "device IN $ids" if has_devices else "device IS NOT NULL"]
-        if UNSET_CLOCK in self._schema.names:
-            conditions.append(f"{UNSET_CLOCK} IS NULL")
-        rows = f"""SELECT device AS device, epoch(ts::TIMESTAMPTZ) AS at_s, {", ".join(cells)}
-            FROM {quote_identifier(self._name)} WHERE {" AND ".join(conditions)}"""
+        source = self._filter_rows("$from", "$to", "device IN $ids" if has_devices else "device IS NOT NULL")
+        rows = f"SELECT device AS device, epoch(ts::TIMESTAMPTZ) AS at_s, {', '.join(cells)} {source}"
 
         starts_s = list(edges_s[:-1])
         starts = f"(SELECT unnest('{starts_s}'::BIGINT[]) AS start_s)"
@@ -171,14 +207,23 @@ class JobTable:
         return rows
 
 
+def _build_value_test(cell: str, *, is_number: bool) -> str:
+    return f"isfinite({cell})" if is_number else f"{cell} IS NOT NULL"
+
+
+def _build_device_test(devices: set[str] | None) -> str:
+    if devices is None:
+        return "device IS NOT NULL"
+    return f"device IN ({', '.join(map(quote_literal, sorted(devices)))})"
+
+
 def _build_figures(cell: str, *, is_number: bool) -> str:
     """Return the SQL of a struct with the fields of `Bucket`."""
     # The value decides between rows of the same time, so that a display does not flicker.
     figures = {"first_at": "min(at_s)", "last_at": "max(at_s)", "last": f"arg_max({cell}, (at_s, {cell}))"}
-    has_value = f"{cell} IS NOT NULL"
+    has_value = _build_value_test(cell, is_number=is_number)
     if is_number:
         figures |= {"sum": f"fsum({cell})", "min": f"min({cell})", "max": f"max({cell})"}
-        has_value = f"isfinite({cell})"
 
     fields = ", ".join(f"'{key}': {figure} FILTER ({has_value})" for key, figure in figures.items())
     return f"{{{fields}}}"

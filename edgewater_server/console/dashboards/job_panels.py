@@ -26,7 +26,7 @@ from .job_columns import Bucket, JobTable, open_job_table
 from .urgency import Candidate, Urgency, choose_most_urgent, compare_with_limits, count_urgent, measure_excess
 from .view import View
 
-__all__ = ["JobPanelReader", "TimeGrid"]
+__all__ = ["JobPanelReader", "TimeGrid", "explain_expired_rows", "list_queried_devices", "shows_text"]
 
 _Column = tuple[str, str]
 """A device and the name of a column."""
@@ -72,18 +72,10 @@ class JobPanelReader:
             return self._read_chart(table, panel)
         return self._read_values(table, panel)
 
-    def _list_devices(self) -> list[str] | None:
-        """Return the devices to query, or None for all. A job's rows may name some that have no readings."""
-        if self._fleet.visible is not None:
-            return [device for device in sorted(self._fleet.visible) if self._fleet.is_selected(self._selector, device)]
-        if self._selector.devices or self._selector.conditions:
-            return self._fleet.select(self._selector)
-        return None
-
     def _read_values(self, table: JobTable, panel: ValuePanel) -> dict[str, Any]:
         span = self._grid.start_s, self._grid.end_s
-        with_text = not isinstance(panel, GaugePanel | TotalPanel)
-        buckets = table.query_buckets(self._list_devices(), [panel.reading], span, with_text=with_text)
+        devices = list_queried_devices(self._fleet, self._selector)
+        buckets = table.query_buckets(devices, [panel.reading], span, with_text=shows_text(panel))
         candidates = self._list_candidates(buckets, [panel.reading])
 
         values = []
@@ -126,7 +118,7 @@ class JobPanelReader:
     ) -> tuple[list[tuple[dict[str, Any], list[Bucket]]], list[Candidate]]:
         """Return the description and the buckets of each column for which the chart has room, and all candidates."""
         names = list(dict.fromkeys(panel.readings))
-        devices = self._list_devices()
+        devices = list_queried_devices(self._fleet, self._selector)
         edges_s = [*starts_s, self._grid.end_s]
 
         # Among many devices, one bucket each is enough to choose those whose details are read.
@@ -162,18 +154,32 @@ class JobPanelReader:
         return Candidate(device, name, Urgency.OTHER_ALARM if alarms else Urgency.NONE)
 
     def _describe_cut(self, candidates: Sequence[Candidate], shown_max: int) -> dict[str, Any]:
-        note = self._explain_expired()
+        note = explain_expired_rows(self._local_snapshot, self._stream, self._grid.start_s)
         if not candidates and self._fleet.visible is None:
             note = f"{self._fleet.explain(self._panel.selection)} {note}".strip()
         return {"more": len(candidates[shown_max:]), "urgent": count_urgent(candidates), "note": note}
 
-    def _explain_expired(self) -> str:
-        inputs = list_inputs(self._snapshot, self._stream)
-        complete_from_s = max(find_complete_from_s(self._snapshot, table) for table in inputs)
-        if self._grid.start_s >= complete_from_s:
-            return ""
-        cutoff = format_local_time(self._local_snapshot, complete_from_s)
-        return f"Rows before {cutoff} have expired, and may be missing."
+
+def list_queried_devices(fleet: Fleet, selector: Selector) -> list[str] | None:
+    """Return the devices to query, or None for all. A job's rows may name some that have no readings."""
+    if fleet.visible is not None:
+        return [device for device in sorted(fleet.visible) if fleet.is_selected(selector, device)]
+    if selector.devices or selector.conditions:
+        return fleet.select(selector)
+    return None
+
+
+def shows_text(panel: ChartPanel | ValuePanel) -> bool:
+    """Return True if the panel's column may have texts instead of numbers."""
+    return not isinstance(panel, ChartPanel | GaugePanel | TotalPanel)
+
+
+def explain_expired_rows(snapshot: InternalSnapshot, stream: str, start_s: int) -> str:
+    """Return what retention has taken from a job's table or view since `start_s`, without naming it, or ""."""
+    complete_from_s = max(find_complete_from_s(snapshot, table) for table in list_inputs(snapshot, stream))
+    if start_s >= complete_from_s:
+        return ""
+    return f"Rows before {format_local_time(snapshot, complete_from_s)} have expired, and may be missing."
 
 
 def _get_number(bucket: Bucket) -> float | None:

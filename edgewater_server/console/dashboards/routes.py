@@ -39,7 +39,7 @@ from edgewater_server.console.monitoring.delays import Delay, list_job_delays
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.status.reader import open_stack_lake
 
-from .document import Dashboard, Panel, decode_dashboard, runs_user_sql
+from .document import Dashboard, Panel, decode_dashboard, group_job_panels, runs_user_sql
 from .errors import StaleRevisionError, UnknownDashboardError
 from .files import decode_file_text, make_file_stem
 from .groups import answer_in_groups
@@ -183,7 +183,7 @@ class _DashboardApi:
     async def get_data(self, request: DashboardRequest) -> DashboardResponse:
         stored, dashboard = await self._run_in_thread(lambda: self._open(request))
         answer = await self._query(request, stored.id, dashboard)
-        return _respond({**_describe_revision(stored), **answer})
+        return _respond({**_describe_revision(stored), **answer, "downloads": group_job_panels(dashboard)})
 
     async def get_selection(self, request: DashboardRequest) -> DashboardResponse:
         try:

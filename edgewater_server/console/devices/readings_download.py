@@ -1,7 +1,7 @@
-"""Write the readings of some devices, or their rows in a stream, as CSV or a workbook. The user gives no SQL.
+"""Write devices' readings, their rows in a stream, or a dashboard's results of jobs as a file. The user gives no SQL.
 
-Guarantees: a device or a stream that the user may not see is refused like one that does not exist. A file whose
-period has lost rows to retention says so in its name.
+Guarantees: a device, stream or dashboard that the user may not see is refused like one that does not exist. A file
+whose period has lost rows to retention says so in its name.
 Limits: those of `query_api.py` and `excel_download.py`, and one download at a time for each user.
 """
 
@@ -11,16 +11,21 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
+from typing import IO, Any
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS
 from edgewater.system.zone_rules import load_zone
+from edgewater_server.console.access.middleware import conceal_error
 from edgewater_server.console.busy_error import BusyError
-from edgewater_server.console.dashboards.document import Dashboard
+from edgewater_server.console.dashboards.document import Dashboard, decode_dashboard
 from edgewater_server.console.dashboards.files import make_file_stem
-from edgewater_server.console.dashboards.fleet import FleetReader
+from edgewater_server.console.dashboards.fleet import Fleet, FleetReader
+from edgewater_server.console.dashboards.job_download import JobDownload
+from edgewater_server.console.dashboards.sharing import is_shared, reduce_dashboard
+from edgewater_server.console.dashboards.store import DashboardCache, get_dashboard
 from edgewater_server.console.dashboards.view import parse_view
-from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download
+from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download, DownloadTooLargeError
 from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 from edgewater_server.console.sql.query_api import SQL_CHARACTERS_MAX, TIMEOUT_S, query_to_csv
 from lake.devices.selector import Selector
@@ -44,6 +49,7 @@ class ReadingDownloads:
 
     def __init__(self) -> None:
         self._fleet_reader = FleetReader()
+        self._dashboards = DashboardCache()
         self._busy_users: set[str] = set()
         self._lock = threading.Lock()
 
@@ -54,34 +60,33 @@ class ReadingDownloads:
         user: str,
         visible: frozenset[str] | None,
         now_s: float,
+        timezone: str,
     ) -> Download:
         """Return the file that a request's parameters describe. Its range and devices are given as for a dashboard.
 
+        The file's times are in `timezone`, while the zone of `snapshot` is that in which panels run.
         Raise RejectError if they are invalid or select too much, and BusyError if the user has another download.
         """
         suffix = params.get("format", "csv")
         if suffix not in _MEDIA_TYPES:
             raise RejectError(f"format={quote_value(suffix)} is neither csv nor xlsx")
-        view = parse_view(params, _DEFAULTS)
-        end_s = now_s if view.end_s is None else view.end_s
-        span = round_range(end_s - view.length_s, end_s)
-        stream = params.get("stream") or READINGS
 
         with self._take_turn(user):
-            devices = self._choose_devices(snapshot, stream, view.selection.to_selector(), visible)
-            if stream == READINGS:
-                sql, notes = build_readings_query(snapshot, DownloadRange(devices, *span))
-            else:
-                sql, notes = build_stream_query(snapshot, stream, DownloadRange(devices, *span))
-            if len(sql) > SQL_CHARACTERS_MAX:
-                raise RejectError(f"{len(devices):,} devices are too many for one download; choose a site")
+            fleet = self._fleet_reader.read(snapshot, visible)
             try:
-                file, _ = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE)
+                if "dashboard" not in params:
+                    return _write_readings(snapshot.with_timezone(timezone), fleet, params, suffix, now_s)
+                dashboard = self._open_dashboard(snapshot, fleet, params["dashboard"])
+                return _write_results(snapshot, JobDownload(dashboard, fleet, params, timezone, now_s), suffix)
             except QueryTimeoutError:
                 raise RejectError(f"the download took more than {TIMEOUT_S:g} s; {_ADVICE}") from None
 
-        first_day = datetime.fromtimestamp(span[0], load_zone(snapshot.timezone)).date()
-        return Download(file, f"{make_file_stem(stream)}-{first_day}", suffix, _MEDIA_TYPES[suffix], " ".join(notes))
+    def _open_dashboard(self, snapshot: InternalSnapshot, fleet: Fleet, dashboard_id: str) -> Dashboard:
+        dashboards = self._dashboards.read(snapshot)
+        if fleet.visible is None:
+            return decode_dashboard(get_dashboard(dashboards, dashboard_id).document)
+        shared = {row.id: row for row in dashboards.values() if is_shared(row.document)}
+        return reduce_dashboard(decode_dashboard(get_dashboard(shared, dashboard_id).document), fleet)
 
     @contextmanager
     def _take_turn(self, user: str) -> Iterator[None]:
@@ -94,16 +99,55 @@ class ReadingDownloads:
         finally:
             self._busy_users.remove(user)
 
-    def _choose_devices(
-        self, snapshot: InternalSnapshot, stream: str, selector: Selector, visible: frozenset[str] | None
-    ) -> list[str]:
-        fleet = self._fleet_reader.read(snapshot, visible)
-        senders = _list_senders(snapshot, stream)
-        devices = sorted(device for device in senders if fleet.is_selected(selector, device))
-        if not devices:
-            rows = "readings" if stream == READINGS else "rows in that stream"
-            raise RejectError(f"there is nothing to download: none of the chosen devices has {rows}")
-        return devices
+
+def _write_readings(
+    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, now_s: float
+) -> Download:
+    view = parse_view(params, _DEFAULTS)
+    span = round_range(*view.resolve_range(now_s, snapshot.timezone))
+    stream = params.get("stream") or READINGS
+    devices = _choose_devices(snapshot, stream, view.selection.to_selector(), fleet)
+    if stream == READINGS:
+        sql, notes = build_readings_query(snapshot, DownloadRange(devices, *span))
+    else:
+        sql, notes = build_stream_query(snapshot, stream, DownloadRange(devices, *span))
+
+    stem = _name_file(stream, span[0], snapshot.timezone)
+    return Download(_write_file(snapshot, sql, suffix), stem, suffix, _MEDIA_TYPES[suffix], " ".join(notes))
+
+
+def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str) -> Download:
+    try:
+        query = request.build_query(snapshot)
+        if query is not None:
+            file = _write_file(snapshot.with_timezone(query.timezone), query.sql, suffix, request.timezone)
+            stem = _name_file(request.title, request.span[0], request.timezone)
+            return Download(file, stem, suffix, _MEDIA_TYPES[suffix], query.note)
+    except RejectError as error:
+        if request.fleet.visible is None or isinstance(error, DownloadTooLargeError | QueryTimeoutError):
+            raise
+        # Even an ordinary error names the table, and a failed cast quotes a value of any device.
+        raise RejectError(conceal_error(error)) from None
+    raise RejectError("there is nothing to download: none of the chosen devices has results")
+
+
+def _write_file(snapshot: InternalSnapshot, sql: str, suffix: str, shown_zone: str | None = None) -> IO[Any]:
+    if len(sql) > SQL_CHARACTERS_MAX:
+        raise DownloadTooLargeError("the chosen devices are too many for one download; choose a site")
+    file, _ = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE, shown_zone)
+    return file
+
+
+def _name_file(title: str, start_s: int, timezone: str) -> str:
+    return f"{make_file_stem(title)}-{datetime.fromtimestamp(start_s, load_zone(timezone)).date()}"
+
+
+def _choose_devices(snapshot: InternalSnapshot, stream: str, selector: Selector, fleet: Fleet) -> list[str]:
+    devices = sorted(device for device in _list_senders(snapshot, stream) if fleet.is_selected(selector, device))
+    if not devices:
+        rows = "readings" if stream == READINGS else "rows in that stream"
+        raise RejectError(f"there is nothing to download: none of the chosen devices has {rows}")
+    return devices
 
 
 def _list_senders(snapshot: InternalSnapshot, stream: str) -> set[str]:

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from typing import IO, Any, NamedTuple
 
-__all__ = ["CSV_MEDIA_TYPE", "Download"]
+from edgewater.errors import RejectError
+
+__all__ = ["CSV_MEDIA_TYPE", "Download", "DownloadTooLargeError"]
 
 CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
+
+
+class DownloadTooLargeError(RejectError):
+    """The result does not fit into a download. The message quotes none of its data. Ask for less."""
 
 
 class Download(NamedTuple):

@@ -14,13 +14,13 @@ from typing import IO
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError
 from edgewater.system.files.temporary_files import choose_large_files_folder
 from edgewater_server.console.busy_error import BusyError
 from lake.internal_snapshot import InternalSnapshot
 from lake.output.excel_output import write_excel
 from lake.query.batch_sizes import estimate_text_bytes, split_for_text
 
+from .download_file import DownloadTooLargeError
 from .query_api import stream_query
 
 __all__ = ["MEDIA_TYPE", "query_to_excel"]
@@ -40,14 +40,16 @@ _large_places = threading.BoundedSemaphore(LARGE_PENDING_MAX)
 _large_turn = threading.Lock()
 
 
-def query_to_excel(snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE) -> tuple[IO[bytes], str]:
+def query_to_excel(
+    snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE, shown_zone: str | None = None
+) -> tuple[IO[bytes], str]:
     """Return a temporary Excel workbook with all rows, which is deleted when it is closed, and the result's note.
 
     Raise RejectError if the result is too large, and BusyError if it is large and too many others are waiting.
     """
     with ExitStack() as turn, ExitStack() as on_error, ExitStack() as query:
         output = on_error.enter_context(tempfile.TemporaryFile(dir=choose_large_files_folder()))
-        result = query.enter_context(stream_query(snapshot, sql))
+        result = query.enter_context(stream_query(snapshot, sql, shown_zone))
 
         def read_batches() -> Iterator[pa.RecordBatch]:
             has_place = False
@@ -84,9 +86,11 @@ def _measure_batches(result: Iterable[pa.RecordBatch], advice: str) -> Iterator[
     for batch in split_for_text(result):
         cells += batch.num_rows * batch.num_columns
         if cells > CELLS_MAX:
-            raise RejectError(f"the result has more than {CELLS_MAX:,} cells, too many for an Excel download; {advice}")
+            raise DownloadTooLargeError(
+                f"the result has more than {CELLS_MAX:,} cells, too many for an Excel download; {advice}"
+            )
 
         text_bytes += estimate_text_bytes(batch)
         if text_bytes > TEXT_BYTES_MAX:
-            raise RejectError(f"the result has too much text for an Excel download; {advice}")
+            raise DownloadTooLargeError(f"the result has too much text for an Excel download; {advice}")
         yield batch, max(cells / CELLS_MAX, text_bytes / TEXT_BYTES_MAX)

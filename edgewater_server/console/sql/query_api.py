@@ -16,7 +16,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from edgewater.errors import LimitError, RejectError
+from edgewater.errors import LimitError
 from edgewater.system.files.temporary_files import choose_large_files_folder
 from edgewater_server.console.busy_error import BusyError
 from lake.internal_snapshot import InternalSnapshot
@@ -25,6 +25,7 @@ from lake.query.batch_sizes import split_for_text
 from lake.query.expiry_notes import add_note, explain_expired
 from lake.query.limits import QueryLimits
 
+from .download_file import DownloadTooLargeError
 from .large_values import ResultValues
 from .query_chart import ROWS_MAX, QueryChart
 
@@ -52,8 +53,11 @@ _query_slots = threading.BoundedSemaphore(CONCURRENT_QUERIES_MAX)
 
 
 @contextmanager
-def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]:
-    """Run a query within the limits on time, memory and concurrency, and provide its result as batches."""
+def stream_query(snapshot: InternalSnapshot, sql: str, shown_zone: str | None = None) -> Iterator[ResultStream]:
+    """Run a query within the limits on time, memory and concurrency, and provide its result as batches.
+
+    The query runs in the snapshot's zone. With `shown_zone`, the result has the same instants in that zone.
+    """
     if len(sql) > SQL_CHARACTERS_MAX:
         raise LimitError("the query's length", len(sql), SQL_CHARACTERS_MAX, "run it with `edgewater query`")
     if not _query_slots.acquire(timeout=TIMEOUT_S):
@@ -65,9 +69,23 @@ def stream_query(snapshot: InternalSnapshot, sql: str) -> Iterator[ResultStream]
             sql, timeout_s=TIMEOUT_S, memory_bytes=MEMORY_BYTES, batch_rows=BATCH_ROWS, is_confined=True
         )
         with add_note(stream, note) as result:
-            yield result
+            yield _change_zone(result, shown_zone) if shown_zone else result
     finally:
         _query_slots.release()
+
+
+def _change_zone(result: ResultStream, zone: str) -> ResultStream:
+    from lake.query.engine import ResultStream
+
+    schema = result.schema
+    for index, field in enumerate(result.schema):
+        if pa.types.is_timestamp(field.type) and field.type.tz:
+            schema = schema.set(index, field.with_type(pa.timestamp(field.type.unit, zone)))
+
+    batches = (batch.cast(schema) for batch in result)
+    changed = ResultStream(schema, lambda: next(batches, None))
+    changed.note = result.note
+    return changed
 
 
 def preview_query(snapshot: InternalSnapshot, sql: str) -> dict[str, Any]:
@@ -124,7 +142,9 @@ def preview_result(
     }
 
 
-def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE) -> tuple[IO[str], str]:
+def query_to_csv(
+    snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE, shown_zone: str | None = None
+) -> tuple[IO[str], str]:
     """Return a temporary CSV file with all rows, which is deleted when it is closed, and the result's note.
 
     Strings are escaped so that spreadsheets do not run them as formulas. Raise RejectError if there are too many rows.
@@ -132,7 +152,7 @@ def query_to_csv(snapshot: InternalSnapshot, sql: str, advice: str = _CSV_ADVICE
     folder = choose_large_files_folder()
     output = tempfile.TemporaryFile("w+", encoding="utf-8", newline="", dir=folder)  # noqa: SIM115 - the caller closes it
     try:
-        with stream_query(snapshot, sql) as result:
+        with stream_query(snapshot, sql, shown_zone) as result:
             write_csv(result.schema, _enforce_csv_limits(result, output, advice), output, spreadsheet=True)
         output.seek(0)
     except BaseException:
@@ -146,7 +166,9 @@ def _enforce_csv_limits(result: ResultStream, output: IO[str], advice: str) -> I
     for batch in split_for_text(result):
         rows += batch.num_rows
         if rows > CSV_ROWS_MAX:
-            raise RejectError(f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; {advice}")
+            raise DownloadTooLargeError(
+                f"the result has more than {CSV_ROWS_MAX:,} rows, too many for a download; {advice}"
+            )
         yield batch
 
         # The temporary folder may be in memory.

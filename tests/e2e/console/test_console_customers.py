@@ -1,8 +1,9 @@
 """Sign in as two customers in a real browser. A denied request or a script error fails the test."""
 
 import csv
+import json
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -14,13 +15,18 @@ from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.users import ConsoleUsers, set_password
+from edgewater_server.console.dashboards.document import decode_dashboard
+from edgewater_server.console.dashboards.store import create_dashboard
 from lake.commits import open_commits
 from lake.tables.aggregate import partials_from
+from stream_jobs.engine.registration import register_job
 from tests.e2e.console.plant import build_points, register
 from tests.e2e.console.test_console_dashboards import LAPTOP, PHONE, call, choose, list_texts, open_editor
 from tests.e2e.console.test_console_states import click, wait_for_text
+from tests.support.data.registered_jobs import build_job
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.services.browser import wait_for_download
+from tests.support.wait import DEADLINE_S
 
 PASSWORD = "three plain words"  # noqa: S105 - for tests
 DEVICE_COUNTS = {"oakfield": 15, "elmwood": 2}
@@ -183,6 +189,53 @@ def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(b
     assert len({row["ts"][:7] for row in rows}) == 1
     assert len(sheet) == len(rows) + 1
     assert browser.errors == []
+
+
+@pytest.mark.usefixtures("dashboard")
+def test_customer_sees_and_downloads_the_same_column_of_two_views(browser, stack, tmp_path, monkeypatch):
+    for limit in ("SQL_TIMEOUT_S", "SQL_TOTAL_S"):  # The machine may be slow.
+        monkeypatch.setattr(f"edgewater_server.console.dashboards.panels.{limit}", DEADLINE_S)
+
+    select = "SELECT device, ts, {} AS price, 5 AS margin FROM readings WHERE name = 'flow'"
+    views = {"net": select.format(100), "gross": select.format(119)}
+    panels = [{"kind": "value", "title": f"Price, {name}", "stream": name, "reading": "price"} for name in views]
+    document = decode_dashboard(json.dumps({"version": 6, "name": "Prices", "shared": True, "panels": panels}))
+    with open_commits(stack.directory / "lake") as commits:
+        register_job(commits, build_job("billing", "view", **views))
+        stored = create_dashboard(commits, document, "installer", datetime.now(UTC))
+
+    sign_in(browser, stack, "elmwood")
+    browser.open(f"{stack.url}/dashboard.html?id={stored.id}", width=PHONE[0], height=PHONE[1])
+    browser.until("document.querySelectorAll('.digits').length === 4")
+    assert list_texts(browser, ".digits") == ["100", "100", "119", "119"]
+
+    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    click(browser, "#download")
+    wait_for_text(browser, "#downloading option:checked", "Price, net")
+    select_option(browser, "#downloading select", "Price, gross")
+    browser.picture(stack.directory / "elmwood-390-download.png")
+    choose(browser, "#downloading", "CSV")
+    header, *rows = csv.reader(wait_for_download(tmp_path, "*.csv").read_text().splitlines())
+    assert header == ["ts", "device", "price"]
+    assert {(device, price) for _, device, price in rows} == {(device, "119") for device in list_devices("elmwood")}
+    assert browser.errors == []
+
+
+@pytest.mark.usefixtures("dashboard")
+def test_installer_sees_why_a_receiver_was_not_notified(browser, stack):
+    now = datetime.now(UTC)
+    not_told = "tickets, lamp (only mail and chat get an alarm that is over a day late)"
+    row = {"alarm": 3, "state": "ended", "rule": "warm", "device": "van", "text": "van: load 12 °C, above 8 °C"}
+    row |= {"since": now - timedelta(hours=50), "until": now - timedelta(hours=48), "changed_at": now}
+    with open_commits(stack.directory / "lake") as commits:
+        commits.write({ALARMS: pa.Table.from_pylist([row | {"told": "shift", "not_told": not_told}], SCHEMA)})
+
+    sign_in(browser, stack, "installer")
+    for width, height in (LAPTOP, PHONE):
+        browser.open(f"{stack.url}/alarms.html?which=ended", width=width, height=height)
+        wait_for_text(browser, "#list", f"Not notified: {not_told}")
+        browser.picture(stack.directory / f"installer-{width}-late.png")
+        assert browser.value("findClippedTexts()") == []
 
 
 @pytest.mark.usefixtures("dashboard")

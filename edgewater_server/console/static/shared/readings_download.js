@@ -1,4 +1,4 @@
-// The button and the dialog that download the readings of a time range.
+// The button and the dialog that download the readings or the results of jobs in a time range.
 
 import { downloadAttachment } from "./api.js";
 import { Button, Dialog, ErrorNotice, GuardedButton, handleValue, Warnings } from "./controls.js";
@@ -8,24 +8,31 @@ import { describeRange, resolveNow } from "./range_picker.js";
 import { safeText } from "./text.js";
 import { zone } from "./time.js";
 
+/** @typedef {{ name: string, params: Record<string, string> }} Content What a file has, and how it is asked for. */
+
+/** @type {Content} */
+export const READINGS = { name: "Readings", params: {} };
+
 /**
  * @typedef {object} Subject
  * @property {import("./time_range.js").TimeRange} range
  * @property {Record<string, string>} selection At most one of `device`, `site` and `devices` is not empty.
  * @property {string} label The selection in words.
- * @property {string[]} [streams] The tables that are offered beside the readings.
+ * @property {Content[]} contents The first is chosen at the start.
  */
 
 /** @param {Subject & { onClose: () => void }} props */
-function DownloadDialog({ range, selection, label, streams = [], onClose }) {
-  const [stream, setStream] = useState("");
+function DownloadDialog({ range, selection, label, contents, onClose }) {
+  const [chosen, setChosen] = useState("0");
+  const content = contents[Number(chosen)] ?? contents[0];
   const [isBusy, setBusy] = useState(false);
   const [note, setNote] = useState("");
   const [error, setError] = useState(/** @type {Error | undefined} */ (undefined));
 
   const save = async (/** @type {string} */ format) => {
-    const params = Object.entries({ format, ...resolveNow(range), ...selection, stream, zone });
-    const given = params.filter(([, value]) => value !== "");
+    const params = Object.entries({ format, ...resolveNow(range), ...selection, ...content.params, zone });
+    // An empty selection is sent too, because it overrides that of a dashboard.
+    const given = params.filter(([key, value]) => value !== "" || key in selection);
     setBusy(true);
     const outcome = await settle(downloadAttachment("download", given));
     setBusy(false);
@@ -36,20 +43,20 @@ function DownloadDialog({ range, selection, label, streams = [], onClose }) {
     }
   };
 
-  const streamChoice = html`
+  const contentChoice = html`
     <label class="field">
-      <span>Table</span>
-      <select value=${stream} onChange=${handleValue(setStream)}>
-        ${["", ...streams].map((name) => html`<option value=${name}>${name || "Readings"}</option>`)}
+      <span>Data</span>
+      <select value=${chosen} onChange=${handleValue(setChosen)}>
+        ${contents.map(({ name }, index) => html`<option value=${index}>${name}</option>`)}
       </select>
     </label>
   `;
   return html`
-    <${Dialog} id="downloading" class="sheet" aria-label="Download readings" onClose=${onClose}>
+    <${Dialog} id="downloading" class="sheet" aria-label="Download" onClose=${onClose}>
       <div class="fields">
-        <h2>Download readings</h2>
+        <h2>${contents.length > 1 ? "Download" : "Download readings"}</h2>
         <p>${safeText(label)}<br /><span class="soft">${describeRange(range)}</span></p>
-        ${streams.length > 0 && streamChoice}
+        ${contents.length > 1 && contentChoice}
         <${ErrorNotice} error=${error} />
         <${Warnings} sentences=${note ? [`The file is saved. ${note}`] : []} />
         <div class="bar">

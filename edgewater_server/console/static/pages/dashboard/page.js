@@ -1,13 +1,13 @@
 // A dashboard's page, and its wall display. The URL holds the whole view.
 
 import { Button, ErrorNotice, Warnings } from "../../shared/controls.js";
-import { getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { getPanelTitle, getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { useBodyClass, usePageTitle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { NOT_UPDATED, showToast } from "../../shared/messages.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { describeRange, zoomTo } from "../../shared/range_picker.js";
-import { DownloadButton } from "../../shared/readings_download.js";
+import { DownloadButton, READINGS } from "../../shared/readings_download.js";
 import { useIsEditor, useUser } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
@@ -50,6 +50,19 @@ function LeaveWallButton() {
   return html`<${Button} id="leave" onClick=${leaveWall}>Leave wall display<//>`;
 }
 
+/**
+ * Offer a file for each table of a job, under the titles of its panels. Readings come first if a panel shows some.
+ * @param {Api.DashboardData} answer
+ */
+function listDownloads({ id, dashboard: { panels }, downloads = [] }) {
+  const results = downloads.map((indexes) => ({
+    name: [...new Set(indexes.map((index) => getPanelTitle(panels[index])))].join(", "),
+    params: { dashboard: id, panel: String(indexes[0]) },
+  }));
+  const showsReadings = panels.filter((panel) => panel.reading || panel.readings).length > downloads.flat().length;
+  return showsReadings ? [READINGS, ...results] : [...results, READINGS];
+}
+
 /** @param {{ answer: Api.DashboardData, range: TimeRange, focusesEdit: boolean, onEdit: () => void }} props */
 function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
   const { id, dashboard, device, site, devices } = answer;
@@ -62,7 +75,12 @@ function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
   return html`
     <div class="bar" id="viewing">
       <${Button} id="wall" onClick=${enterWall}>Wall display<//>
-      <${DownloadButton} range=${range} selection=${{ device, site, devices }} label=${describeSelection(answer)} />
+      <${DownloadButton}
+        range=${range}
+        selection=${{ device, site, devices }}
+        label=${describeSelection(answer)}
+        contents=${listDownloads(answer)}
+      />
       <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
       ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
       ${isSharing && html`<${ShareDialog} id=${id} dashboard=${dashboard} onClose=${() => setSharing(false)} />`}

@@ -9,7 +9,7 @@ import { clamp, countOf } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
 import { describeRange, getRefreshInterval, RangePicker, resolveNow } from "../../shared/range_picker.js";
 import { explainPeriods } from "../../shared/reading_kinds.js";
-import { DownloadButton } from "../../shared/readings_download.js";
+import { DownloadButton, READINGS } from "../../shared/readings_download.js";
 import { useIsEditor } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
 import { alarmText, moment, onPhone, safeText, severityMark } from "../../shared/text.js";
@@ -239,7 +239,12 @@ export function Readings({ device }) {
       <div class="bar"><h2>Readings</h2><span class="soft small" id="span">${describeRange(range)}</span></div>
       <div class="bar">
         <${RangePicker} range=${range} />
-        <${DownloadButton} range=${range} selection=${{ device: device.device }} label=${label} streams=${streams} />
+        <${DownloadButton}
+          range=${range}
+          selection=${{ device: device.device }}
+          label=${label}
+          contents=${[READINGS, ...streams.map((stream) => ({ name: stream, params: { stream } }))]}
+        />
       </div>
       <${ErrorNotice} error=${error} reload=${reload} />
       ${data && html`<${History} device=${device} range=${range} ...${data} />`}

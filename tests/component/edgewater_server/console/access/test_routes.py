@@ -49,6 +49,7 @@ BY_DEVICE = ["device=oak-1", "device=zebra-1", "device=", ""]
 SELECTIONS = ["", "device=zebra-1", "device=zebra-2", "site=zebra-site", "devices=oak-1,zebra-1", "devices=x=y"]
 STREAMS = ["stream=vibration", "stream=zebra_stream", "stream=ranking", "stream=edgewater_alarms"]
 RESULTS = ["id=Results", "id=Results&device=zebra-1"]
+RESULT_FILES = ["dashboard=Zebra", *(f"dashboard=Results&panel={index}" for index in (0, 1, 4, 6))]
 QUERIES = {
     **{f"/{name}.html": [""] for name in [*LIMITED_PAGES, "signin"]},
     **{path: [""] for path in ("/", "/assets/{address:path}", "/settings.js", "/api/me")},
@@ -67,7 +68,7 @@ QUERIES = {
     "/api/dashboards": [""],
     "/api/dashboard": ["id=Mixed", "id=Results", "id=Zebra", ""],
     "/api/dashboard-data": [*(f"id=Plain&{selection}" for selection in SELECTIONS), "id=Mixed", "id=Zebra", *RESULTS],
-    "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx"],
+    "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx", *RESULT_FILES],
 }
 """The queries to send to each route that limited viewers may use. The first must succeed."""
 

@@ -1,0 +1,134 @@
+"""Build the query that downloads what a saved dashboard's panels show of one table or view of a job.
+
+Guarantees: the result has `ts`, `device` and the panels' columns, and a column has values only for the devices of its
+panels. A panel with an unusable column shows nothing, and so adds nothing. The errors of `build_query()` and of its
+query may name tables and others' data, so the caller must conceal them.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from edgewater.errors import RejectError, quote_value
+from edgewater_server.console.devices.device_history import round_range
+from edgewater_server.console.sql.query_api import MEMORY_BYTES, TIMEOUT_S
+from lake.devices.selector import ALL
+from lake.internal_snapshot import InternalSnapshot
+from lake.query.engine import QueryLimits
+
+from .document import ChartPanel, Dashboard, ValuePanel, get_stream
+from .fleet import Fleet
+from .job_columns import JobTable, open_job_table
+from .job_panels import explain_expired_rows, list_queried_devices, shows_text
+from .view import parse_view
+
+__all__ = ["JobDownload", "JobQuery"]
+
+_JobPanel = ChartPanel | ValuePanel
+_TITLE_CHARACTERS_MAX = 150
+
+
+class JobQuery(NamedTuple):
+    """A query, the zone in which it must run, and what retention has taken from its period."""
+
+    sql: str
+    timezone: str
+    note: str
+
+
+class JobDownload:
+    """A request for the table of one panel. The constructor raises RejectError if it is invalid.
+
+    For a limited viewer, `dashboard` must have been reduced.
+    """
+
+    def __init__(
+        self, dashboard: Dashboard, fleet: Fleet, params: Mapping[str, str], timezone: str, now_s: float
+    ) -> None:
+        if params.get("stream"):
+            raise RejectError("give either dashboard= or stream=")
+        self._panels = _choose_panels(dashboard, params.get("panel"))
+        self._view = parse_view(params, dashboard)
+        self.fleet = fleet
+        self.timezone = timezone
+        self.span = round_range(*self._view.resolve_range(now_s, timezone))
+
+        first = self._panels[0]
+        self.title = f"{dashboard.name} {first.title or _list_names(first)[0]}"[:_TITLE_CHARACTERS_MAX]
+
+    def build_query(self, snapshot: InternalSnapshot) -> JobQuery | None:
+        """Return the query, or None if the table has no rows yet or no device is selected."""
+        stream = get_stream(self._panels[0])
+        table = open_job_table(snapshot, stream, QueryLimits(TIMEOUT_S, MEMORY_BYTES, started_s=time.monotonic()))
+        if table is None or not (columns := self._choose_columns(table)):
+            return None
+
+        note = explain_expired_rows(snapshot.with_timezone(self.timezone), stream, self.span[0])
+        return JobQuery(table.build_rows_sql(columns, *self.span), table.timezone, note)
+
+    def _choose_columns(self, table: JobTable) -> dict[str, set[str] | None]:
+        """Return the devices for which each column is shown. None stands for all."""
+        columns: dict[str, set[str] | None] = {}
+        spellings: dict[str, str] = {}
+        for panel in _list_usable_panels(table, self._panels):
+            devices = self._find_devices(table, panel)
+            if devices == set():
+                continue
+            for name in _list_names(panel):
+                column = spellings.setdefault(name.lower(), name)
+                others = columns.get(column, set())
+                columns[column] = None if devices is None or others is None else devices | others
+        return columns
+
+    def _find_devices(self, table: JobTable, panel: _JobPanel) -> set[str] | None:
+        selector = (panel.selection or self._view.selection).to_selector()
+        if (devices := list_queried_devices(self.fleet, selector)) is not None:
+            return set(devices)
+        if selector == ALL:
+            return None
+
+        # A pattern also matches devices that only the job's rows name.
+        buckets = table.query_buckets(None, _list_names(panel), self.span, with_text=shows_text(panel))
+        return {device for device, _ in buckets if self.fleet.is_selected(selector, device)}
+
+
+def _choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[_JobPanel]:
+    """Return the panels that show the same table as the chosen one, which by default is the first of a job."""
+    panels = {
+        str(index): panel
+        for index, panel in enumerate(dashboard.panels)
+        if isinstance(panel, _JobPanel) and panel.stream
+    }
+    if not panels:
+        raise RejectError("this dashboard shows no results of jobs; leave out dashboard= to download readings")
+    if chosen_index and chosen_index not in panels:
+        raise RejectError(
+            f"panel={quote_value(chosen_index)} shows no results of jobs; choose from {', '.join(panels)}"
+        )
+
+    chosen = panels[chosen_index or next(iter(panels))]
+    return [panel for panel in panels.values() if panel.stream == chosen.stream]
+
+
+def _list_usable_panels(table: JobTable, panels: list[_JobPanel]) -> list[_JobPanel]:
+    """Return the panels that can show all their columns. If none can, raise the error of the first."""
+    usable = []
+    errors = []
+    for panel in panels:
+        try:
+            for name in _list_names(panel):
+                table.check_column(name, with_text=shows_text(panel))
+        except RejectError as error:
+            errors.append(error)
+        else:
+            usable.append(panel)
+
+    if not usable:
+        raise errors[0]
+    return usable
+
+
+def _list_names(panel: _JobPanel) -> tuple[str, ...]:
+    return panel.readings if isinstance(panel, ChartPanel) else (panel.reading,)
