@@ -130,4 +130,8 @@ class LivedSite:
                 return upkeep["caught_up_us"] > stepped_s * 1e6
             return upkeep.get("elected", False) and status["at"] > stepped_s + _EARLIER_RELEASE_SETTLES_S
 
-        self.wait(has_caught_up, "the end of maintenance")
+        try:
+            self.wait(has_caught_up, "the end of maintenance")
+        except AssertionError as error:
+            error.add_note(f"the clock was stepped to {stepped_s}; the worker's status: {self.read_status('worker')}")
+            raise
