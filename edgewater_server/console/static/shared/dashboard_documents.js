@@ -2,19 +2,8 @@
 
 /** @import { TimeRange } from "./time_range.js" */
 
-export const PANELS_MAX = 24;
-const NAME_CHARACTERS_MAX = 100;
-
 /** @type {Api.Dashboard} The server sets the version that the panels need. */
 export const NEW_DASHBOARD = { version: 1, name: "", last_s: 86400, device: "", site: "", panels: [] };
-
-/** @type {[Api.SqlView, string][]} */
-export const SQL_VIEWS = [
-  ["table", "Table"],
-  ["chart", "Chart"],
-  ["bars", "Bars"],
-  ["number", "Number"],
-];
 
 /** @type {Record<string, TimeRange>} By the value of a document's `range`. */
 export const SAVED_RANGES = {
@@ -33,32 +22,12 @@ export function getSavedRange({ range, last_s: lastS }) {
   return range ? SAVED_RANGES[range] : { last: lastS };
 }
 
-/** @param {string} name */
-export function nameCopy(name) {
-  const suffix = " (copy)";
-  return [...name].slice(0, NAME_CHARACTERS_MAX - suffix.length).join("") + suffix;
-}
-
 /** @param {Api.Panel} panel */
 export function getPanelTitle({ title, kind, readings, reading }) {
   if (kind === "total") {
     return title || `${reading} in this time range`;
   }
   return title || readings?.join(", ") || reading || (kind === "sql" ? "Query" : "Open alarms");
-}
-
-/**
- * @param {Api.PanelKind} kind
- * @param {Api.SqlView} [show]
- */
-export function getDefaultSize(kind, show) {
-  if (kind === "value" || kind === "total" || (kind === "sql" && show === "number")) {
-    return { width: 3, height: 1 };
-  }
-  if (kind === "gauge") {
-    return { width: 3, height: 2 };
-  }
-  return { width: 6, height: kind === "state" ? 1 : 2 };
 }
 
 /**

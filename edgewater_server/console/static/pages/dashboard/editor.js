@@ -2,7 +2,8 @@
 
 import { submit } from "../../shared/api.js";
 import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/controls.js";
-import { getSavedRange, nameCopy, PANELS_MAX, SAVED_RANGES } from "../../shared/dashboard_documents.js";
+import { getSavedRange, SAVED_RANGES } from "../../shared/dashboard_documents.js";
+import { nameCopy, PANELS_MAX } from "../../shared/dashboard_editing.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";

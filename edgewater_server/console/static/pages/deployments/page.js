@@ -3,7 +3,8 @@
 import { AddDevice } from "../../shared/add_device.js";
 import { get, submit } from "../../shared/api.js";
 import { StackCommand, withDirectory } from "../../shared/commands.js";
-import { Button, Confirmation, ErrorNotice } from "../../shared/controls.js";
+import { Confirmation } from "../../shared/confirmation.js";
+import { Button, ErrorNotice } from "../../shared/controls.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { failures, showToast } from "../../shared/messages.js";
 import { countOf } from "../../shared/numbers.js";

@@ -2,7 +2,8 @@
 
 import { get, submit } from "../../shared/api.js";
 import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
-import { getDefaultSize, NEW_DASHBOARD, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_documents.js";
+import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
+import { getDefaultSize, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
 import { getDashboardUrl } from "../../shared/url.js";
