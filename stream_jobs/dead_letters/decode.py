@@ -42,7 +42,7 @@ from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skippin
 from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows
 from stream_jobs.worker.rows.decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
 from stream_jobs.worker.rows.erased_devices import is_erased
-from stream_jobs.worker.rows.step import PhaseTimer, process_deduplicated
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_deduplicated
 
 from .mapped_messages import DecodedLetter, decode_letter
 

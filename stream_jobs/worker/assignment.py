@@ -17,8 +17,8 @@ from stream_jobs.worker.consuming.read_positions import ReadPositions
 from stream_jobs.worker.positions.resume_position import AssignedPartition
 from stream_jobs.worker.positions.shard_handover import PendingHandover
 from stream_jobs.worker.writing.lake_writer import LakeWriter
-from stream_jobs.worker.writing.step_commit import AbandonedError
-from stream_jobs.worker.writing.step_thread import StepThread
+from stream_jobs.worker.writing.micro_batch_commit import AbandonedError
+from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
 __all__ = ["Assignment"]
 
@@ -40,7 +40,7 @@ class Assignment:
     def __init__(
         self,
         writer: LakeWriter,
-        thread: StepThread,
+        thread: MicroBatchThread,
         positions: ReadPositions,
         clock: Clock,
         *,
@@ -64,7 +64,7 @@ class Assignment:
         self.generation = 0
         """Grows whenever the partitions are given up or restored. Work that began before that must not be applied."""
         self.lock = asyncio.Lock()
-        """Held while the step thread works on the partitions, so that a restore never overlaps a micro-batch."""
+        """Held while the micro-batch thread works on the partitions, so that a restore never overlaps a micro-batch."""
         self.written_offsets: dict[int, int] = {}
         self.pending_handovers: dict[int, PendingHandover] = {}
         self.is_abandoned = False

@@ -10,7 +10,7 @@ from stream_jobs.worker.assignment import Assignment
 from stream_jobs.worker.consuming.read_positions import ReadPositions
 from stream_jobs.worker.consuming.record_buffer import RecordBuffer
 from stream_jobs.worker.writing.lake_writer import LakeWriter
-from stream_jobs.worker.writing.step_thread import StepThread
+from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
 __all__ = ["AssignmentCheck"]
 
@@ -27,7 +27,7 @@ class AssignmentCheck:
         self,
         assignment: Assignment,
         writer: LakeWriter,
-        thread: StepThread,
+        thread: MicroBatchThread,
         buffer: RecordBuffer,
         positions: ReadPositions,
         clock: Clock,

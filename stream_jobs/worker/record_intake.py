@@ -16,7 +16,7 @@ from stream_jobs.worker.consuming.read_positions import ReadPositions
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, OfferResult, RecordBuffer
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
-from stream_jobs.worker.writing.step_thread import StepThread
+from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
 __all__ = ["RecordIntake"]
 
@@ -28,7 +28,7 @@ class RecordIntake:
         self,
         assignment: Assignment,
         writer: LakeWriter,
-        thread: StepThread,
+        thread: MicroBatchThread,
         buffer: RecordBuffer,
         positions: ReadPositions,
         schedule: MicroBatchSchedule,

@@ -2,7 +2,7 @@
 
 `assignment.py` restores the assigned partitions, and `assignment_check.py` notices when they are outdated.
 `record_intake.py` fills the buffer. `writing/micro_batch_schedule.py` decides when a micro-batch is due, and
-`writing/step_thread.py` runs it.
+`writing/micro_batch_thread.py` runs it.
 
 Guarantees: a record counts as consumed only once the lake has committed it.
 
@@ -27,9 +27,9 @@ from stream_jobs.worker.consuming.read_positions import ReadPositions, RecordSou
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, RecordBuffer
 from stream_jobs.worker.reporting.status import build_status_fields
 from stream_jobs.worker.writing.lake_writer import LakeWriter
+from stream_jobs.worker.writing.micro_batch_commit import AbandonedError
 from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
-from stream_jobs.worker.writing.step_commit import AbandonedError
-from stream_jobs.worker.writing.step_thread import StepThread
+from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 from stream_jobs.worker.writing.threshold_watch import ThresholdWatch
 
 from .assignment import Assignment
@@ -74,7 +74,7 @@ class WorkerService:
         self._buffer = RecordBuffer(settings.buffer_bytes_max)
         positions = ReadPositions(source, self._buffer, self._clock)
         self._schedule = MicroBatchSchedule(settings, self._buffer, self._clock, thresholds)
-        self._thread = StepThread()
+        self._thread = MicroBatchThread()
         self._has_capacity = asyncio.Event()
         self._fenced_count = 0
         self._stopping = False
@@ -199,7 +199,7 @@ class WorkerService:
     def _write_records(
         self, records: Mapping[int, Sequence[ConsumedRecord]], should_abort: Callable[[], bool], has_backlog: bool
     ) -> None:
-        """Write a micro-batch, in the step thread. A stop does not wait for a step whose service is down."""
+        """Write a micro-batch, in the micro-batch thread. A stop does not wait for a step whose service is down."""
         # The micro-batches of a slow step are as small as those of low traffic, but expensive to repeat.
         may_hold = not (self._stopping or has_backlog)
         with allow_waiting(lambda: self._stopping or should_abort(), AbandonedError):
@@ -241,7 +241,7 @@ class WorkerService:
         return self._check.problem
 
     def beat(self, *, runs_user_code: bool) -> None:
-        """Record a heartbeat of the step thread, unless it is busy and does not say what it is waiting for.
+        """Record a heartbeat of the micro-batch thread, unless it is busy and does not say what it is waiting for.
 
         The user's steps may take any time, because they have their own watchdog.
         """

@@ -30,7 +30,7 @@ from edgewater.protocol.columns import (
 from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_body, readings_message, records_of
 
 INT64 = st.integers(-(1 << 63), (1 << 63) - 1)

@@ -25,7 +25,7 @@ from edgewater.protocol.columns import (
 from edgewater.protocol.dedup import PartitionDedup
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.worker_fakes import ALL_MINE, epoch, records_of
 
 MAKERS = {

@@ -17,7 +17,7 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.reporting.loss_reports import UnknownGapRecorder, find_log_break
-from stream_jobs.worker.writing.step_commit import LakeView
+from stream_jobs.worker.writing.micro_batch_commit import LakeView
 
 from .removed_steps import has_steps
 from .resume_position import (

@@ -22,7 +22,7 @@ from stream_jobs.jobs.step_coverage import COVERAGE, Coverage, LogPoint, apply_e
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from stream_jobs.worker.writing.step_commit import LakeView
+    from stream_jobs.worker.writing.micro_batch_commit import LakeView
 
     from .resume_position import LogView
 

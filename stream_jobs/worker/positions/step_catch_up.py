@@ -37,8 +37,8 @@ from stream_jobs.jobs.step_coverage import (
 )
 from stream_jobs.kafka_client import record_crc32
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, estimate_memory_bytes
+from stream_jobs.worker.writing.micro_batch_commit import LakeView, build_position_updates
 from stream_jobs.worker.writing.micro_batch_size import MicroBatchSize
-from stream_jobs.worker.writing.step_commit import LakeView, build_position_updates
 
 from .resume_position import (
     AssignedPartition,

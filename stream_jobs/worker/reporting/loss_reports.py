@@ -18,7 +18,7 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.service_alerts import DataLoss
 from stream_jobs.worker.positions.resume_position import CommittedPosition, PartitionLogInfo, choose_resume_offset
 from stream_jobs.worker.rows.decoding import SkippedRows
-from stream_jobs.worker.writing.step_commit import LakeView
+from stream_jobs.worker.writing.micro_batch_commit import LakeView
 
 __all__ = ["LogBreak", "UnknownGapRecorder", "describe_damaged_batches", "describe_lost_batches", "find_log_break"]
 

@@ -1,1 +1,1 @@
-"""Turn the records of a micro-batch into the rows of each table. Start with `step.py`."""
+"""Turn the records of a micro-batch into the rows of each table. Start with `micro_batch.py`."""

@@ -47,12 +47,12 @@ from stream_jobs.worker.reporting.expired_rows import ExpiredRowMonitor
 from stream_jobs.worker.reporting.freshness import FreshnessTracker
 from stream_jobs.worker.reporting.loss_reports import describe_damaged_batches, describe_lost_batches
 from stream_jobs.worker.reporting.odd_cells import OddCellMonitor
-from stream_jobs.worker.rows.step import MicroBatchResult, PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import MicroBatchResult, PhaseTimer, process_micro_batch
 
+from .micro_batch_commit import LakeView, build_position_updates, commit_micro_batch, retry_until_aborted
 from .micro_batch_size import MicroBatchSize
 from .open_transaction import OpenTransaction
 from .publisher import TransactionPublisher
-from .step_commit import LakeView, build_position_updates, commit_micro_batch, retry_until_aborted
 
 __all__ = ["LakeWriter", "WorkerCounters"]
 
@@ -451,7 +451,7 @@ class LakeWriter:
         """
         self._rejections += 1
         if self._rejections < REJECTIONS_MAX:
-            raise FencedError(f"a table was changed while the step ran: {error}") from None
+            raise FencedError(f"a table was changed during the micro-batch: {error}") from None
         raise StopError(f"the lake rejects rows that passed its schema check: {error}; please report it") from error
 
     def _retry(self, action: Callable[[], T], should_abort: Callable[[], bool]) -> T:

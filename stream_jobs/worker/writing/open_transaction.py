@@ -22,7 +22,7 @@ from lake.tables.minute_view import MINUTES
 from stream_jobs.jobs.append_buffer import AppendBuffer, Rows, concat_chunks
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions.resume_position import AssignedPartition
-from stream_jobs.worker.rows.step import MicroBatchResult
+from stream_jobs.worker.rows.micro_batch import MicroBatchResult
 
 __all__ = ["LOW_TRAFFIC_BYTES", "OpenTransaction"]
 

@@ -18,9 +18,9 @@ from edgewater.errors import FencedError, RetryError
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from stream_jobs.worker.reporting.freshness import WINDOW_TRANSACTIONS, FreshnessTracker
-from stream_jobs.worker.rows.step import PhaseTimer
+from stream_jobs.worker.rows.micro_batch import PhaseTimer
 
-from .step_commit import LakeView
+from .micro_batch_commit import LakeView
 
 __all__ = ["TransactionPublisher"]
 

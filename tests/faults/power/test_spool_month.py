@@ -21,7 +21,7 @@ from edgewater.errors import RetryError
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.spooled import DEVICE, body
 from tests.support.fakes.worker_fakes import ALL_MINE, records_of
 

@@ -1,8 +1,8 @@
 """Run the product's worker and lake code on a simulated event loop and simulated storage.
 
-The step thread and the applier thread are fibers, so a worker can be paused or killed between any two operations. Rows
-are lists instead of Arrow tables: `run_step` uses the real deduplication and decoding, and `stage` writes JSON. Other
-tests cover the Arrow code. Each worker has one event loop, which is never closed.
+The micro-batch thread and the applier thread are fibers, so a worker can be paused or killed between any two
+operations. Rows are lists instead of Arrow tables: `process_as_lists` uses the real deduplication and decoding, and
+`stage` writes JSON. Other tests cover the Arrow code. Each worker has one event loop, which is never closed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from lake.transaction_log.records import Blob, Column, Decision, File, JobState,
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.decoding import DeduplicationResult, decode_accepted, deduplicate
-from stream_jobs.worker.rows.step import MicroBatchResult
+from stream_jobs.worker.rows.micro_batch import MicroBatchResult
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.writing.lake_writer import LakeWriter
@@ -41,7 +41,7 @@ from .fibers import FiberExecutor, KilledError, running
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["LAKE_ID", "PARAMETERS", "SimulatedLoop", "Worker", "opened", "run_step", "stage"]
+__all__ = ["LAKE_ID", "PARAMETERS", "SimulatedLoop", "Worker", "opened", "process_as_lists", "stage"]
 
 LAKE_ID = "1" * 32
 PARAMETERS = LakeParameters(staging_expires_after=400, snapshots_kept_s=60)
@@ -87,10 +87,10 @@ class SimulatedLoop(asyncio.BaseEventLoop):
             asyncio._set_running_loop(before)
 
 
-def run_step(
+def process_as_lists(
     job: Any, dedups: Mapping[int, Any], records: Mapping[int, Sequence[ConsumedRecord]], *_: Any, **_options: Any
 ) -> MicroBatchResult:
-    """As `steps.run_step`: what every table gets, as lists."""
+    """Replace `process_micro_batch`, and return the rows of each table as a list."""
     deduplicated = DeduplicationResult()
     for partition, items in records.items():
         deduplicate(dedups[partition], items, deduplicated)

@@ -1,4 +1,4 @@
-"""Run imports and undos through real spools and the worker's steps into a lake, without processes or a network.
+"""Run imports and undos through real spools and the worker's micro-batches into a lake, without processes or a network.
 
 The worker reads the log only when somebody waits for it, so rows are usually still on their way.
 """
@@ -33,7 +33,7 @@ from lake.tables.staging import PositionUpdate
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.replay_harness import DirectSenderPool
 
 __all__ = ["ImportHarness", "MemoryImportHarness"]

@@ -1,6 +1,6 @@
 """Take the product through the site's history on a manual clock, without processes or a network.
 
-The real importer, worker steps, engines, alarm service and maintenance run in strides, which get shorter towards the
+The real importer, worker, engines, alarm service and maintenance run in strides, which get shorter towards the
 end. The message log is a list, which ends as a drained log does, so `up` starts a new one and reports no gap.
 """
 

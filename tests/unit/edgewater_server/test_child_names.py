@@ -17,7 +17,7 @@ from edgewater_server.ca.sensor_passwords import add_sensor
 from edgewater_server.ca.x509 import generate_key
 from edgewater_server.controller.targets import parse_targets
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.child_batches import children_body, children_message
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 from tests.support.fakes.identities import TestedAuthority

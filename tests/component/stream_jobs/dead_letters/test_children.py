@@ -23,8 +23,8 @@ from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.positions.resume_position import AssignedPartition
 from stream_jobs.worker.rows.dead_letter_rows import build_dead_letter_rows
 from stream_jobs.worker.rows.decoding import reject_record
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
-from stream_jobs.worker.writing.step_commit import build_position_updates
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
+from stream_jobs.worker.writing.micro_batch_commit import build_position_updates
 from tests.support.data.child_batches import children_message
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message, records_of
 

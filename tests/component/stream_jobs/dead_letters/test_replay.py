@@ -30,7 +30,7 @@ from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFil
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.mapped_rows import make_decoder
 from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epoch, readings_message, records_of

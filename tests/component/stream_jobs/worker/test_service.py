@@ -578,14 +578,14 @@ def test_only_the_default_commit_interval_is_longer_in_an_object_store(
 
 @pytest.mark.parametrize(
     ("runs_user_code", "waiting_for", "problem"),
-    [(False, "", "the step thread has been stuck for 200 s"), (False, "the lake", ""), (True, "", "")],
+    [(False, "", "the micro-batch thread has been stuck for 200 s"), (False, "the lake", ""), (True, "", "")],
 )
-def test_a_blocked_step_thread_is_stuck_unless_it_waits_for_a_server_or_runs_user_code(
+def test_a_blocked_micro_batch_thread_is_stuck_unless_it_waits_for_a_server_or_runs_user_code(
     runs_user_code: bool, waiting_for: str, problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, world, released = ManualClock(), World(), threading.Event()
     monkeypatch.setattr(
-        "stream_jobs.worker.writing.step_thread.process_health", health := ProcessHealth(clock.monotonic_s)
+        "stream_jobs.worker.writing.micro_batch_thread.process_health", health := ProcessHealth(clock.monotonic_s)
     )
 
     async def block_the_thread() -> None:

@@ -58,7 +58,7 @@ def test_heartbeats_without_a_status_keep_a_process_alive_but_not_ready() -> Non
 def test_an_outage_keeps_every_loop_alive() -> None:
     health = ProcessHealth(clock := Time())
     health.report(Status())
-    health.beat("step thread")
+    health.beat("micro-batch thread")
     clock.now_s = 200
     health.note_outage()
     assert health.find_liveness_problem(TIMEOUT_S) == ""

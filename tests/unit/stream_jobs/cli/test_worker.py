@@ -81,17 +81,17 @@ def test_worker_exits_even_if_a_task_swallows_its_cancellation(monkeypatch: pyte
     ("error", "status"),
     [(StopError("no consumer"), 1), (OSError("refused"), 1), (KafkaError("gone"), 1), (ValueError("a bug"), 70)],
 )
-@pytest.mark.parametrize("place", ["steps", "taker"])
+@pytest.mark.parametrize("place", ["micro-batch", "taker"])
 def test_internal_error_exits_70_and_other_failures_exit_1(
     monkeypatch: pytest.MonkeyPatch, error: Exception, status: int, place: str
 ) -> None:
 
     class Service(AsyncMock):
-        """Steps fail, or taking a record does."""
+        """A micro-batch fails, or taking a record does."""
 
         async def run(self) -> None:
             """For ever, or to the error."""
-            if place == "steps":
+            if place == "micro-batch":
                 raise error
             await asyncio.Event().wait()
 
@@ -110,7 +110,7 @@ def test_internal_error_exits_70_and_other_failures_exit_1(
                 raise StopError(str(found)) from None
 
     taker = worker_process._ErrorRecordingSink(Service())
-    source = AsyncMock() if place == "steps" else Source()
+    source = AsyncMock() if place == "micro-batch" else Source()
     source.run = source.run if place == "taker" else asyncio.Event().wait
     process = worker_process._WorkerProcess(WorkerSettings(), Mock())
     monkeypatch.setattr(process, "_wait_for_topics", AsyncMock(return_value=True))

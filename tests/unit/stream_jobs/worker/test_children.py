@@ -9,7 +9,7 @@ from edgewater.protocol.dedup import Outcome, Verdict
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.decoding import AcceptedRecord, DeduplicationResult
-from stream_jobs.worker.rows.step import PhaseTimer, process_deduplicated
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_deduplicated
 
 pytestmark = pytest.mark.parametrize("encoding", ["string", "dictionary"])
 

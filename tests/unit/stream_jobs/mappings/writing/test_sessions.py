@@ -25,7 +25,7 @@ from stream_jobs.mappings.writing.collector import BatchCollector
 from stream_jobs.mappings.writing.sessions import SharedProducerNames
 from stream_jobs.mappings.writing.shard_placement import compute_placements
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.worker_fakes import ALL_MINE, epoch, readings_message
 
 READINGS = {"ts": "timestamp", "name": "dictionary", "value": "float64"}

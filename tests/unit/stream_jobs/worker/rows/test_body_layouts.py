@@ -17,7 +17,7 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from stream_jobs.jobs import arrow_columns
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.worker.rows import body_layouts, decoding
-from stream_jobs.worker.rows.step import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message, records_of
 
 NAMES = [("cpu", "ram"), ("ram", "cpu"), ("cpu", "fan"), ("temperature",)]

@@ -50,7 +50,7 @@ class World:
             alarm=self.alarms.append, check=check, **more,
         )  # fmt: skip
 
-    def step(self, *messages: bytes) -> None:
+    def write(self, *messages: bytes) -> None:
         """Restore partition 0, then write `messages` from it."""
         partitions = self.writer.restore_partitions([0], lambda: False)
         records = records_of(0, messages, partitions[0].offset)
@@ -70,21 +70,21 @@ def world() -> Iterator[World]:
 def test_rejected_commit_is_retried_and_stops_the_worker_only_if_it_persists(world: World) -> None:
     for _ in range(2):
         world.lake.prepare_errors = [RejectError("table readings has no column 'value'")]
-        with pytest.raises(FencedError, match="a table was changed while the step ran: table readings has no"):
-            world.step(readings_message("pi", 1))
-    world.step(readings_message("pi", 1))
+        with pytest.raises(FencedError, match="a table was changed during the micro-batch: table readings has no"):
+            world.write(readings_message("pi", 1))
+    world.write(readings_message("pi", 1))
     assert world.lake.row_count("readings") == 3
     world.lake.prepare_errors = [RejectError("no")] * REJECTIONS_MAX
     for _ in range(REJECTIONS_MAX - 1):
         with pytest.raises(FencedError):
-            world.step(readings_message("pi", 2))
+            world.write(readings_message("pi", 2))
     with pytest.raises(StopError, match="the lake rejects rows that passed its schema check: no; please report it"):
-        world.step(readings_message("pi", 2))
+        world.write(readings_message("pi", 2))
 
 
 @pytest.mark.parametrize("log_start", [0, 2, 3])
 def test_state_that_a_repair_has_cleared_is_rebuilt_from_the_log(world: World, log_start: int) -> None:
-    world.step(*(readings_message("pi", seq) for seq in (1, 2, 3)))
+    world.write(*(readings_message("pi", seq) for seq in (1, 2, 3)))
     checkpoint = encode_checkpoint(world.log.id, world.log.log.deduplicate(0, 3), world.log.records(0)[2].crc32)
     world.log.log.append(LOG_CHECKPOINTS, 0, None, checkpoint)
     world.log.delete_before(0, log_start)
@@ -92,7 +92,7 @@ def test_state_that_a_repair_has_cleared_is_rebuilt_from_the_log(world: World, l
     world.lake.heads[key] = replace(world.lake.heads[key], state=b"")
 
     assert world.writer.restore_partitions([0], lambda: False)[0].offset == 3
-    world.step(*(readings_message("pi", seq) for seq in (2, 3, 4)))
+    world.write(*(readings_message("pi", seq) for seq in (2, 3, 4)))
     assert world.lake.row_count("readings") == 4 * 3
     assert world.alarms == []
 
@@ -106,7 +106,7 @@ def test_unavailable_schema_check_is_retried_without_dead_letters() -> None:
         return rows
 
     world = World(check=check)
-    world.step(readings_message("pi", 1))
+    world.write(readings_message("pi", 1))
     world.writer.close()
     assert world.lake.row_count("readings") == 3
     assert "dead_letters" not in world.lake.tables
@@ -118,7 +118,7 @@ def test_records_read_before_a_log_restart_are_dropped(world: World) -> None:
         [readings_message("pi", seq) for seq in (1, 2, 3)],
         [readings_message("esp", n) for n in range(1, 6)],
     )
-    world.step(*first)
+    world.write(*first)
     partitions = world.writer.restore_partitions([0], lambda: False)
     world.log.truncate(0, 1)
     world.log.append(0, *others)
@@ -145,7 +145,7 @@ def test_records_read_before_a_log_restart_are_dropped(world: World) -> None:
 
 def test_replaced_log_client_counts_as_a_reconnect(world: World) -> None:
     """The log may have been truncated while it was unreachable."""
-    world.step(readings_message("pi", 1))
+    world.write(readings_message("pi", 1))
     partitions = world.writer.restore_partitions([0], lambda: False)
     world.writer._restorer.close_log_client()
     with pytest.raises(FencedError, match="may have been truncated"):
@@ -173,14 +173,14 @@ def test_user_job_stores_only_its_own_dead_letters() -> None:
         wire.encode_batch(b"no columns", device="pi", epoch=epoch(), seq=6, rows=1, stream="gas"),
     ]
     world = World(job)
-    world.step(*messages)
+    world.write(*messages)
     world.writer.close()
     assert {table: world.lake.row_count(table) for table in world.lake.tables} == {"levels": 1, "dead_letters": 1}
     (letter,) = world.lake.rows("dead_letters")
     assert (letter["job"], letter["seq"]) == ("gas", 2)
     assert "are not the columns ['level', 'ts']" in letter["reason"]
     default = World()
-    default.step(*messages)
+    default.write(*messages)
     default.writer.close()
     assert [(row["seq"], row["job"]) for row in default.lake.rows("dead_letters")] == [
         (None, None), (4, "readings"), (6, None),
@@ -228,10 +228,10 @@ def test_step_failures_are_logged_at_once_and_then_rate_limited(caplog: pytest.L
     clock = ManualClock()
     world = World(job, clock=clock)
     with caplog.at_level("WARNING", "edgewater.worker"):
-        world.step(readings_message("pi", 1), readings_message("pi", 2))
-        world.step(readings_message("pi", 3))
+        world.write(readings_message("pi", 1), readings_message("pi", 2))
+        world.write(readings_message("pi", 3))
         clock.advance(11)
-        world.step(readings_message("pi", 4))
+        world.write(readings_message("pi", 4))
     world.writer.close()
     tail = f"batches (see the table dead_letters); last error: ValueError: always ({__file__}:{line})"
     assert [record.getMessage() for record in caplog.records] == [
@@ -251,13 +251,13 @@ def test_step_is_reported_as_failing_until_it_succeeds_for_a_while() -> None:
 
     clock = ManualClock()
     world = World(job, clock=clock)
-    world.step(readings_message("pi", 1))
-    world.step(readings_message("pi", 2))
+    world.write(readings_message("pi", 1))
+    world.write(readings_message("pi", 2))
     (failing,) = world.writer.failing.list_entries()
     assert (failing["step"], failing["batches"]) == ("moody", 2)
     assert failing["last_error"].startswith("ValueError: no (")
     well = True
-    world.step(readings_message("pi", 3))
+    world.write(readings_message("pi", 3))
     world.writer.close()
     assert world.writer.failing.list_entries()
     clock.advance(61)
@@ -299,7 +299,7 @@ def test_unexpected_publish_error_stops_the_worker_even_when_idle(world: World) 
 
 def test_idle_worker_detects_a_log_restart_or_another_writer(world: World) -> None:
     """Another worker may be waiting for its writes at an IN marker, and no record would trigger the check."""
-    world.step(readings_message("pi", 1))
+    world.write(readings_message("pi", 1))
     partitions = world.writer.restore_partitions([0], lambda: False)
     world.writer.check_idle(partitions)
     world.log.restart()
@@ -322,8 +322,8 @@ def test_expired_rows_are_written_and_raise_one_alert_per_device() -> None:
     clock = ManualClock(NOW_US + 40 * 86_400_000_000)
     world = World(clock=clock, retention_s={"readings": 30 * 86_400})
     for seq in (1, 2):
-        world.step(readings_message("pi", seq))
-    world.step(readings_message("esp", 1))
+        world.write(readings_message("pi", seq))
+    world.write(readings_message("esp", 1))
     world.writer.close()
     assert world.writer.expired_rows.rows == world.lake.row_count("readings") == 9
     assert [alarm[:40] for alarm in world.alarms] == [

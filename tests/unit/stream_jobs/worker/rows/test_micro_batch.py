@@ -21,7 +21,7 @@ from edgewater.protocol.wire import GapReason, SkippedBatch
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
-from stream_jobs.worker.rows.step import MicroBatchResult, PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.micro_batch import MicroBatchResult, PhaseTimer, process_micro_batch
 from tests.support.fakes.worker_fakes import (
     ALL_MINE,
     NOW_US,
@@ -33,7 +33,7 @@ from tests.support.fakes.worker_fakes import (
 )
 
 
-def step(
+def process(
     records: list[ConsumedRecord], dedup: PartitionDedup | None = None, job: Job | None = None
 ) -> MicroBatchResult:
     """Process records of partition 0 as one micro-batch of the default job."""
@@ -88,7 +88,7 @@ def test_rows_from_an_unset_clock_keep_their_mark_and_are_not_aggregated() -> No
     ]
     messages = [levels(1), levels(2, mark), levels(3, integer_column("unset_clock", [1, 2]))]
     messages += [_message("readings", 4, [*plain, mark]), _message("readings", 5, plain)]
-    result = step(records_of(0, messages))
+    result = process(records_of(0, messages))
     for table, seqs in (("levels", (1, 2)), ("readings", (5, 4))):
         found = [(r["seq"], r["row"], r["unset_clock"]) for r in result.appends[table].to_pylist()]
         known, marked = seqs
@@ -106,7 +106,7 @@ def test_duplicated_and_reordered_batches_are_written_once() -> None:
     sent = messages * 3
     random.Random(7).shuffle(sent)
     sent += [message for _, message in sorted(zip(batches, messages, strict=True))]
-    result = step(records_of(0, sent))
+    result = process(records_of(0, sent))
     assert written(result) == expected_rows(batches)
     assert result.rows == len(expected_rows(batches))
     assert result.outcomes[Outcome.ACCEPTED] == len(batches)
@@ -117,10 +117,10 @@ def test_rows_and_state_do_not_depend_on_micro_batch_boundaries() -> None:
     messages = [readings_message(f"dev-{n % 3}", n // 3 + 1) for n in range(12)]
     records = records_of(0, [*messages[:8], *messages[2:]])
     whole_dedup = PartitionDedup(0, ALL_MINE)
-    whole = written(step(records, whole_dedup))
+    whole = written(process(records, whole_dedup))
     for cut in range(len(records)):
         dedup = PartitionDedup(0, ALL_MINE)
-        parts = written(step(records[:cut], dedup)) + written(step(records[cut:], dedup))
+        parts = written(process(records[:cut], dedup)) + written(process(records[cut:], dedup))
         assert sorted(parts) == whole
         assert dedup.to_bytes() == whole_dedup.to_bytes()
 
@@ -134,7 +134,7 @@ def test_default_job_aggregates_per_device_name_and_minute() -> None:
         ]
     )
     message = wire.encode_batch(body, device="pi", epoch=epoch(), seq=1, rows=3, stream="readings")
-    rows = step(records_of(0, [message])).appends["readings_1m"].to_pylist()
+    rows = process(records_of(0, [message])).appends["readings_1m"].to_pylist()
     assert sorted((r["device"], r["name"], r["count"], r["sum"], r["min"], r["max"]) for r in rows) == [
         ("pi", "t", 1, 10.0, 10.0, 10.0),
         ("pi", "t", 2, 4.0, 1.0, 3.0),
@@ -164,7 +164,7 @@ def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> No
         (b"", "0 bytes", None),
     ]
     messages = [good, *(message for message, _, _ in poison), readings_message("pi", 9)]
-    result = step(records_of(0, messages, first_offset=100), dedup := PartitionDedup(0, ALL_MINE))
+    result = process(records_of(0, messages, first_offset=100), dedup := PartitionDedup(0, ALL_MINE))
     assert written(result) == expected_rows([("pi", 1, 3), ("pi", 9, 3)])
     assert dedup.acknowledged("pi", epoch()) == 9
     found = {letter["offset"]: letter for letter in letters(result)}
@@ -180,7 +180,7 @@ def test_undecodable_records_become_dead_letters_and_the_rest_is_written() -> No
 def test_bridge_dead_letter_says_if_its_payload_was_truncated() -> None:
     kept = [b"x", bytes(PAYLOAD_BYTES_MAX + 1)]
     found = letters(
-        step(records_of(0, [encode_dead_letter(each, topic="t", reason="odd", time_us=1) for each in kept]))
+        process(records_of(0, [encode_dead_letter(each, topic="t", reason="odd", time_us=1) for each in kept]))
     )
     assert [letter["reason"] for letter in sorted(found, key=lambda letter: letter["offset"])] == [
         "odd",
@@ -201,7 +201,7 @@ class _Armed:
 def test_pickled_message_becomes_a_dead_letter_and_is_not_executed(tmp_path: Path) -> None:
     armed = pickle.dumps(_Armed(tmp_path / "touched"))
     in_body = wire.encode_batch(armed, device="pi", epoch=epoch(), seq=1, rows=1, stream="readings")
-    result = step(records_of(0, [armed, in_body]))
+    result = process(records_of(0, [armed, in_body]))
     assert [letter["payload"] for letter in letters(result)] == [armed, in_body]
     assert not (tmp_path / "touched").exists()
     pickle.loads(armed)  # noqa: S301 - shows that the bytes would have done it
@@ -223,7 +223,7 @@ def test_gap_record_counts_only_newly_covered_seqs() -> None:
         ],
     )
     unknown = wire.encode_skip(device="pi", epoch=epoch(), seq_first=5, seq_last=9, reason=GapReason.LOST)
-    result = step(records_of(0, [readings_message("pi", 1), skip, skip, unknown]))
+    result = process(records_of(0, [readings_message("pi", 1), skip, skip, unknown]))
     rows = result.appends["skipped"].to_pylist()
     assert [(r["stream"], r["rows"], r["seq_first"], r["seq_last"], r["reason"]) for r in rows] == [
         ("events", 6, 2, 4, "dropped"),
@@ -242,7 +242,7 @@ def test_damaged_gap_record_still_covers_its_seqs() -> None:
         reason=GapReason.DAMAGED,
         skipped=[SkippedBatch(1, "readings", 10)],
     )
-    result = step(records_of(0, [damaged(skip, -1), readings_message("pi", 2)]))
+    result = process(records_of(0, [damaged(skip, -1), readings_message("pi", 2)]))
     assert [(r["stream"], r["rows"]) for r in result.appends["skipped"].to_pylist()] == [(None, None)]
     assert len(letters(result)) == 1
     assert written(result) == expected_rows([("pi", 2, 3)])
@@ -256,7 +256,7 @@ def test_records_of_a_forgotten_epoch_become_dead_letters() -> None:
     ]  # fmt: gap
     records = records_of(0, messages)
     late = replace(records[2], append_time_ms=records[1].append_time_ms + EPOCH_FORGET_AFTER_S * 1000)
-    result = step([*records[:2], late])
+    result = process([*records[:2], late])
     assert written(result) == expected_rows([("pi", 1, 3)])
     assert "closed and forgotten" in letters(result)[0]["reason"]
 
@@ -271,7 +271,7 @@ def test_failing_step_does_not_affect_other_steps() -> None:
             raise ZeroDivisionError("two")
         return rows
 
-    result = step(records_of(0, [readings_message("pi", seq) for seq in (1, 2, 3)]), job=job)
+    result = process(records_of(0, [readings_message("pi", seq) for seq in (1, 2, 3)]), job=job)
     assert written(result) == expected_rows([("pi", seq, 3) for seq in (1, 2, 3)])
     assert sorted(set(result.appends["alerts"]["seq"].to_pylist())) == [1, 3]
     (letter,) = letters(result)
@@ -289,7 +289,7 @@ def test_rows_that_every_step_rejects_are_not_counted() -> None:
             raise ZeroDivisionError("two")
         return rows
 
-    result = step(records_of(0, [readings_message("pi", seq) for seq in (1, 2, 3)]), job=job)
+    result = process(records_of(0, [readings_message("pi", seq) for seq in (1, 2, 3)]), job=job)
     assert (result.rows, result.batches, result.dead_letters) == (6, 2, 1)
 
 
@@ -300,7 +300,7 @@ def test_batch_that_arrow_rejects_is_isolated_from_valid_ones() -> None:
         wire.encode_columns(columns), device="pi", epoch=epoch(), seq=5, rows=3, stream="readings"
     )
     messages = [message if seq == 5 else readings_message("pi", seq) for seq in range(1, 12)]
-    result = step(records_of(0, messages))
+    result = process(records_of(0, messages))
     assert written(result) == expected_rows([("pi", seq, 3) for seq in range(1, 12) if seq != 5])
     assert [letter["offset"] for letter in letters(result)] == [4]
 
@@ -315,7 +315,7 @@ def test_every_phase_is_timed(rows: int) -> None:
 
 def test_imported_rows_are_not_sampled_for_latency() -> None:
     old = readings_message("archive", 1, function="import")
-    result = step(records_of(0, [old, readings_message("archive", 2, function="replay")]))
+    result = process(records_of(0, [old, readings_message("archive", 2, function="replay")]))
     assert sum(len(ts) for ts, _ in result.samples) == 0
-    result = step(records_of(0, [old, readings_message("pi", 1, function="boiler"), readings_message("pi", 2)]))
+    result = process(records_of(0, [old, readings_message("pi", 1, function="boiler"), readings_message("pi", 2)]))
     assert sum(len(ts) for ts, _ in result.samples) == 6

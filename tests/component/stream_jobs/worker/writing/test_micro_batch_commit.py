@@ -15,8 +15,8 @@ from edgewater.protocol.wire import parse_message_header
 from lake.commits import open_commits
 from lake.tables.staging import PositionUpdate as StoredLink
 from stream_jobs.worker.positions.resume_position import AssignedPartition
-from stream_jobs.worker.rows.step import PhaseTimer
-from stream_jobs.worker.writing.step_commit import AbandonedError, commit_micro_batch, retry_until_aborted
+from stream_jobs.worker.rows.micro_batch import PhaseTimer
+from stream_jobs.worker.writing.micro_batch_commit import AbandonedError, commit_micro_batch, retry_until_aborted
 from tests.support.fakes.worker_fakes import ALL_MINE, Link, MemoryLake, readings_message
 
 

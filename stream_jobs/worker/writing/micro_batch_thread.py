@@ -9,18 +9,18 @@ from typing import TypeVar
 
 from edgewater.status.health import process_health
 
-from .step_commit import AbandonedError
+from .micro_batch_commit import AbandonedError
 
-__all__ = ["StepThread"]
+__all__ = ["MicroBatchThread"]
 
 T = TypeVar("T")
 
 
-class StepThread:
-    """The thread that runs steps and talks to the lake. Call its methods in the event loop's thread."""
+class MicroBatchThread:
+    """The thread that runs micro-batches and talks to the lake. Call its methods in the event loop's thread."""
 
     def __init__(self) -> None:
-        self._executor = ThreadPoolExecutor(1, "step")
+        self._executor = ThreadPoolExecutor(1, "micro-batch")
         self._pending_actions = 0
         self._is_closed = False
 
@@ -44,7 +44,7 @@ class StepThread:
         self.beat()
 
     def beat(self) -> None:
-        process_health.beat("step thread")
+        process_health.beat("micro-batch thread")
 
     def close(self) -> None:
         """Accept no further action, and do not wait for the current one."""

@@ -22,7 +22,7 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.crash_points import crash_point
 from lake.transaction_log.records import INLINE_CHANGE_BYTES_MAX
 from stream_jobs.worker.positions.resume_position import AssignedPartition
-from stream_jobs.worker.rows.step import PhaseTimer
+from stream_jobs.worker.rows.micro_batch import PhaseTimer
 
 __all__ = ["AbandonedError", "LakeView", "build_position_updates", "commit_micro_batch", "retry_until_aborted"]
 
