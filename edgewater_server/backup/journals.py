@@ -19,8 +19,8 @@ from edgewater.system.files.durable_copies import copy_file
 from edgewater.text.plurals import count_of
 from edgewater_server.mqtt_broker.journal import JournalContent, encode_state, read_journal
 from edgewater_server.stack.data_directory import find_lock_holder
-from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER, JOURNAL_SUFFIX, list_journals
 from stream_jobs.mappings.outbox.files import OUTBOX_FILES
+from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JOURNAL_SUFFIX, list_journals
 
 __all__ = ["copy_journals", "is_journal_or_outbox"]
 

@@ -146,7 +146,7 @@ def _run_mqtt(arguments: argparse.Namespace) -> int:
     from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
     from edgewater_server.mqtt_broker.service import run
     from edgewater_server.stack.mapped_topics import MappedTopics
-    from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
+    from stream_jobs.mappings.stack_journal import JournalAccess
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     settings = load_settings(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))

@@ -149,7 +149,7 @@ def _replay_messages(
 def _read_enrollment(directory: Path) -> Enrollment | None:
     """Return the enrolled devices of a stack, given its folder or the lake in that folder."""
     from stream_jobs.mappings.enrolled_devices import EnrollmentFile
-    from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
+    from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 
     if not (directory / JOURNAL_FOLDER).is_dir():
         directory = directory.resolve().parent

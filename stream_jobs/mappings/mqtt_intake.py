@@ -10,12 +10,12 @@ from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
 from .enrolled_devices import Enrollment
 from .mqtt_source.broker_session import BrokerSession
-from .mqtt_source.pubacks import PendingMessage
 from .outbox.outbox import Outbox
 from .skipped_messages import SkippedMessages
 from .writing.append_queue import EncodedRecord
 from .writing.collector import BatchCollector
 from .writing.log_writer import MappingLogWriter
+from .writing.mapped_batch import PendingMessage
 
 __all__ = ["MessageIntake"]
 

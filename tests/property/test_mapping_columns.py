@@ -17,11 +17,11 @@ from stream_jobs.mappings.decoding.payload_times import parse_time_us, parse_tim
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.kafka_source import source as kafka_source
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing import batch_rows
 from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
 RULES = [

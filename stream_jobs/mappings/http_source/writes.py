@@ -16,7 +16,7 @@ from http import HTTPStatus
 from edgewater.limits import MIB
 from edgewater.system.clock import Clock
 from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 
 from .refusals import RefusedRequestError
 

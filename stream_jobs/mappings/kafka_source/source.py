@@ -33,12 +33,11 @@ from edgewater.text.plurals import count_of
 from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka_client.access_check import AccessChecker
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.collector import BatchCollector
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 from stream_jobs.service_alerts import DataLoss
 
 from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest

@@ -10,6 +10,7 @@ from edgewater.system.crash_points import crash_point
 from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.stack_journal import JournalAccess, is_same_broker
 from stream_jobs.mappings.standby.roles import Role
 from stream_jobs.mappings.vendors.victron import KeepAliveSchedule
 from stream_jobs.mqtt_client.connection import MqttConnection
@@ -18,7 +19,6 @@ from stream_jobs.service_alerts import DataLoss
 
 from .flush_schedule import FlushSchedule
 from .pubacks import PubackQueue
-from .stack_journal import JournalAccess, is_same_broker
 from .subscription_record import SubscriptionFile, SubscriptionRecord
 
 __all__ = ["BrokerSession"]

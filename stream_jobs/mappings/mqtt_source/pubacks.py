@@ -16,17 +16,9 @@ import zlib
 from collections import deque
 from collections.abc import Iterator
 
-import msgspec
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 
-__all__ = ["PendingMessage", "PubackQueue"]
-
-
-class PendingMessage(msgspec.Struct, eq=False, gc=False):
-    """A received message. `left` counts the parts that must become durable before it can be acknowledged."""
-
-    packet_id: int
-    digest: int
-    left: int = 1
+__all__ = ["PubackQueue"]
 
 
 class PubackQueue:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from edgewater.system.files.durable_folders import sync_folder
-from stream_jobs.mappings.mqtt_source.stack_journal import list_journals
+from stream_jobs.mappings.stack_journal import list_journals
 
 __all__ = ["JournalMarks"]
 

@@ -20,10 +20,9 @@ import msgspec
 
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
-from stream_jobs.mappings.mqtt_source.erasure_notes import ErasureNotes
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
+from stream_jobs.mappings.erasure_notes import ErasureNotes
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 
 from .files import PAGE_BYTES, OutboxFiles
 from .marks import JournalMarks

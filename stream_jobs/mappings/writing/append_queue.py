@@ -7,9 +7,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from edgewater.protocol.sharding import shard_of
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 
-from .mapped_batch import MappedBatch
+from .mapped_batch import MappedBatch, PendingMessage
 
 __all__ = ["AppendOutcome", "AppendQueue", "EncodedRecord", "LogEntry"]
 

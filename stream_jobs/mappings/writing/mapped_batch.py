@@ -5,17 +5,26 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
+import msgspec
+
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import Column, build_column, dictionary_column
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 
-__all__ = ["MESSAGE_BYTES", "MappedBatch"]
+__all__ = ["MESSAGE_BYTES", "MappedBatch", "PendingMessage"]
 
 MESSAGE_BYTES = 100
 """The approximate memory that an unacknowledged message takes in addition to its rows."""
 
 _Encoded = bytes  # In the class, that name means the batch's size.
+
+
+class PendingMessage(msgspec.Struct, eq=False, gc=False):
+    """A received message. `left` counts the parts that must become durable before it can be acknowledged."""
+
+    packet_id: int
+    digest: int
+    left: int = 1
 
 
 @dataclass(slots=True, eq=False)

@@ -27,10 +27,10 @@ from stream_jobs.mappings.decoding.reading_collector import READINGS_MAX
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.kafka_source import source as kafka_source
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing import batch_rows
 from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from tests.faults.fuzz.known import MAPPINGS
 
 NAMES = st.sampled_from(["a", "b", "x", "y", "t", "id", "state", "Time", "last_seen", "", "ü", "\ud800", "x.y"])

@@ -23,10 +23,10 @@ from edgewater_server.mqtt_broker.journal import Journal, decode_message
 from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack.mapped_topics import MappedTopics
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
 from stream_jobs.mappings.reloader import MappingReloader
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.stack_journal import JournalAccess
 from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated
 from tests.e2e.mappings.test_mapping_kafka import TOPIC, plant
 from tests.support.ports import free_port, listens

@@ -11,7 +11,7 @@ from edgewater_server.mqtt_broker.journal import decode_message
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.mqtt_broker.wire.incoming import Message
 from edgewater_server.stack.mapped_topics import MappedTopics
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
+from stream_jobs.mappings.stack_journal import JournalAccess
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_subscribe
 
 

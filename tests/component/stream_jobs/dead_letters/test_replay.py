@@ -28,7 +28,7 @@ from stream_jobs.jobs.loader import load_job
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.mqtt_source.stack_journal import JOURNAL_FOLDER
+from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps

@@ -20,7 +20,7 @@ from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
 from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
+from stream_jobs.mappings.stack_journal import JournalAccess
 from tests.support.fakes.mapping_service import open_service
 
 TASMOTA = 'preset = "tasmota"\n'

@@ -9,9 +9,9 @@ import pytest
 from edgewater import limits
 from edgewater.errors import DecodeError
 from edgewater.protocol.dead_letter_records import decode_dead_letter, encode_dead_letter
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
 from tests.support.services.sparkplug import encode_metric, encode_payload
 

@@ -11,9 +11,9 @@ from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.stack_journal import JournalAccess
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 
 MAPPING = '[[mappings]]\nname = "plugs"\npreset = "tasmota"\n'

@@ -11,9 +11,8 @@ from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.kafka_source.checkpoints import ChunkPlan, SingleSessionNumbering, compute_chunk_digest
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.writing.collector import BatchCollector
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 
 MAPPING = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
 

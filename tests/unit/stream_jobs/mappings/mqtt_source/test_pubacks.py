@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage, PubackQueue
+from stream_jobs.mappings.mqtt_source.pubacks import PubackQueue
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 
 
 def arrive(

@@ -19,12 +19,12 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.mqtt_broker.journal import Journal, get_message_id
 from edgewater_server.mqtt_broker.wire.incoming import Message
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.mqtt_source.erasure_notes import noting_erasure
-from stream_jobs.mappings.mqtt_source.stack_journal import JournalAccess
+from stream_jobs.mappings.erasure_notes import noting_erasure
 from stream_jobs.mappings.outbox import files
 from stream_jobs.mappings.outbox.marks import SPARE_MARKS
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.stack_journal import JournalAccess
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.packets import Publish, encode_arrival
 from tests.support.fakes.mapping_log import FakeLog, at_once

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 

@@ -16,12 +16,11 @@ from edgewater.protocol.wire import Kind, decode_header
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 from tests.support.fakes.mapping_log import FakeLog, at_once
 
 MAPPING = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]

@@ -20,8 +20,8 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.mqtt_source.pubacks import PendingMessage
 from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.mappings.writing.sessions import SharedProducerNames
 from stream_jobs.mappings.writing.shard_placement import compute_placements
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
