@@ -48,7 +48,6 @@ class Assignment:
         describe_outage: Callable[[], str],
         is_stopping: Callable[[], bool],
         on_restored: Callable[[], None],
-        on_buffer_emptied: Callable[[], None],
     ) -> None:
         self._writer = writer
         self._thread = thread
@@ -58,7 +57,6 @@ class Assignment:
         self._describe_outage = describe_outage
         self._is_stopping = is_stopping
         self._on_restored = on_restored
-        self._on_buffer_emptied = on_buffer_emptied
 
         self.partitions: dict[int, AssignedPartition] = {}
         self.generation = 0
@@ -82,7 +80,6 @@ class Assignment:
         self.generation += 1
         self._positions.reset({})
         self.pending_handovers.clear()
-        self._on_buffer_emptied()
         self._writer.wake()
 
     def abort_work(self) -> None:
@@ -190,7 +187,6 @@ class Assignment:
         generation = self.generation
         numbers = list(self.partitions)
         self._positions.drop_records()
-        self._on_buffer_emptied()
         _log.warning("restoring partitions %s again: %s", sorted(numbers), reason)
 
         def should_abort() -> bool:

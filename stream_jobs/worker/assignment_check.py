@@ -1,4 +1,4 @@
-"""Notice between micro-batches that the log was rewound, or that another worker has written the partitions."""
+"""Notice that the log was rewound or lacks records, or that another worker has written the partitions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from edgewater.errors import FencedError, RetryError
 from edgewater.system.clock import Clock
 from stream_jobs.worker.assignment import Assignment
 from stream_jobs.worker.consuming.read_positions import ReadPositions
-from stream_jobs.worker.consuming.record_buffer import RecordBuffer
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, RecordBuffer
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
@@ -77,3 +77,26 @@ class AssignmentCheck:
                 self.problem = ""
                 unpaused = [number for number in partitions if number not in self._assignment.pending_handovers]
                 await self._positions.seek_unread(unpaused)
+
+    async def are_offsets_missing(self, record: ConsumedRecord, expected: int) -> bool:
+        """Return True if the log has nothing between `expected` and `record`, and `expected` is still current.
+
+        If the offsets were deleted from the start of the log, or the log was rewound, restore the partitions instead.
+        That reports the loss, and determines where each producer session continues.
+        """
+
+        def is_still_expected() -> bool:
+            return self._buffer.get_expected_offset(record.partition) == expected
+
+        async with self._assignment.lock:
+            try:
+                first = await self._thread.run(
+                    lambda: self._writer.find_first_offset(record.partition, expected, record.offset + 1)
+                )
+            except RetryError:
+                return False  # The next record that is ahead asks again.
+            except FencedError as error:
+                if is_still_expected():
+                    await self._assignment.reload(str(error))
+                return False
+        return first == record.offset and is_still_expected()

@@ -6,47 +6,35 @@ fetching stops. Heartbeats continue, so backpressure does not cost the worker it
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
-from edgewater.errors import FencedError, RetryError
 from stream_jobs.service_alerts import DataLoss
-from stream_jobs.worker.assignment import Assignment
 from stream_jobs.worker.consuming.read_positions import ReadPositions
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, OfferResult, RecordBuffer
-from stream_jobs.worker.writing.lake_writer import LakeWriter
 from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
-from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
 __all__ = ["RecordIntake"]
 
 
 class RecordIntake:
-    """Fills the buffer, and tells the schedule. Whoever frees space in the buffer must set `has_capacity`."""
+    """Fills the buffer, and notifies the schedule."""
 
     def __init__(
         self,
-        assignment: Assignment,
-        writer: LakeWriter,
-        thread: MicroBatchThread,
         buffer: RecordBuffer,
         positions: ReadPositions,
         schedule: MicroBatchSchedule,
         *,
         transaction_bytes_max: int,
-        has_capacity: asyncio.Event,
-        is_stopping: Callable[[], bool],
+        are_offsets_missing: Callable[[ConsumedRecord, int], Awaitable[bool]],
         raise_alert: Callable[[str], None],
     ) -> None:
-        self._assignment = assignment
-        self._writer = writer
-        self._thread = thread
+        """`are_offsets_missing` asks the log whether it has nothing between an expected offset and a later record."""
         self._buffer = buffer
         self._positions = positions
         self._schedule = schedule
         self._transaction_bytes_max = transaction_bytes_max
-        self._has_capacity = has_capacity
-        self._is_stopping = is_stopping
+        self._are_offsets_missing = are_offsets_missing
         self._raise_alert = raise_alert
 
     async def offer(self, *records: ConsumedRecord) -> None:
@@ -71,30 +59,11 @@ class RecordIntake:
                 if first_missing is not None:
                     await self._skip_missing_offsets(record, first_missing)
 
-            # Waiting here stops Faust from fetching more.
-            while buffer.full and not self._is_stopping():
-                self._has_capacity.clear()
-                await self._has_capacity.wait()
+            if buffer.full:
+                await buffer.wait_for_capacity()  # Waiting here stops Faust from fetching more.
 
     async def _skip_missing_offsets(self, record: ConsumedRecord, expected: int) -> None:
-        """Continue after offsets that the log does not have.
-
-        If they were deleted from the start of the log, restore the partitions, which determines where each producer
-        session continues. Otherwise raise an alert and skip them.
-        """
-        async with self._assignment.lock:
-            try:
-                log_start = await self._thread.run(lambda: self._writer.fetch_start_offset(record.partition))
-            except (RetryError, FencedError):
-                return
-            if self._buffer.get_expected_offset(record.partition) != expected:
-                return
-            if log_start > expected:
-                await self._assignment.reload(
-                    f"the log has deleted {expected} to {record.offset - 1} of {record.partition}"
-                )
-                return
-
+        """Report the offsets that the log does not have as lost, and continue with `record`."""
         text = (
             f"the log has no records {expected} to {record.offset - 1} of partition {record.partition}; "
             f"continuing at {record.offset}"
@@ -102,14 +71,3 @@ class RecordIntake:
         self._raise_alert(DataLoss(text))
         self._buffer.skip_to(record.partition, record.offset)
         await self.offer(record)
-
-    async def _are_offsets_missing(self, record: ConsumedRecord, expected: int) -> bool:
-        """Return True if the log has nothing between `expected` and `record`, and `expected` is still current."""
-        async with self._assignment.lock:
-            try:
-                first = await self._thread.run(
-                    lambda: self._writer.find_first_offset(record.partition, expected, record.offset + 1)
-                )
-            except (RetryError, FencedError):
-                return False
-        return first == record.offset and self._buffer.get_expected_offset(record.partition) == expected

@@ -75,7 +75,6 @@ class WorkerService:
         positions = ReadPositions(source, self._buffer, self._clock)
         self._schedule = MicroBatchSchedule(settings, self._buffer, self._clock, thresholds)
         self._thread = MicroBatchThread()
-        self._has_capacity = asyncio.Event()
         self._fenced_count = 0
         self._stopping = False
 
@@ -88,19 +87,14 @@ class WorkerService:
             describe_outage=describe_outage,
             is_stopping=lambda: self._stopping,
             on_restored=self.write_status,
-            on_buffer_emptied=self._has_capacity.set,
         )
         self._check = AssignmentCheck(self._assignment, self.writer, self._thread, self._buffer, positions, self._clock)
         self._intake = RecordIntake(
-            self._assignment,
-            self.writer,
-            self._thread,
             self._buffer,
             positions,
             self._schedule,
             transaction_bytes_max=settings.transaction_bytes_max,
-            has_capacity=self._has_capacity,
-            is_stopping=lambda: self._stopping,
+            are_offsets_missing=self._check.are_offsets_missing,
             raise_alert=self.raise_alert,
         )
         self.offer = self._intake.offer  # A method that delegates would add a call to the path of the records.
@@ -191,7 +185,6 @@ class WorkerService:
                     assignment.written_offsets[number] = assignment.partitions[number].offset
             finally:
                 self._buffer.finish_micro_batch()
-                self._has_capacity.set()
                 self._schedule.on_micro_batch_done()
                 if has_backlog or self._should_catch_up:
                     self._schedule.make_due()
@@ -217,7 +210,7 @@ class WorkerService:
         """Write the buffered records if that is possible within `stop_timeout_s`, then make `run()` return."""
         self._stopping = True
         self._schedule.stop()
-        self._has_capacity.set()
+        self._buffer.stop_waiting()
         try:
             await asyncio.wait_for(self._run_micro_batch(), self._settings.stop_timeout_s)
         except (TimeoutError, AbandonedError):

@@ -76,6 +76,9 @@ class ReadPositions:
         if attempts >= SEEKS_MAX and await are_missing(record, expected):
             self.pending_seeks.pop(record.partition, None)
             return expected
+        if self._buffer.get_expected_offset(record.partition) != expected:
+            return None  # The partition was restored or revoked during the check.
+
         self.pending_seeks[record.partition] = (now_s, attempts + 1)
         await self._source.seek({record.partition: expected})
         return None

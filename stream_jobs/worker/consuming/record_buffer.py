@@ -5,12 +5,13 @@ A message counts with the decompressed size that its header declares. Decoding e
 Guarantees: nothing here survives a crash, and uncommitted records are read from the log again. A record is accepted
 only at the next expected offset, so a rebalance that repeats or skips records cannot corrupt the deduplication state.
 
-Limits: the buffer holds `bytes_max` of messages, including the micro-batch in progress. The caller must stop offering
-records while it is `full`, so the limit can be exceeded by one message.
+Limits: the buffer holds `bytes_max` of messages, including the micro-batch in progress. While it is `full`, the caller
+must `wait_for_capacity()` before it offers another record, so the limit can be exceeded by one message.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from enum import Enum
 
@@ -70,6 +71,8 @@ class RecordBuffer:
         self._peeked_until: dict[int, int] = {}
         self._bytes = 0
         self._in_progress_bytes = 0
+        self._capacity_freed = asyncio.Event()
+        self._is_stopping = False
 
     @property
     def bytes(self) -> int:
@@ -86,6 +89,17 @@ class RecordBuffer:
         """Whether the caller must stop offering records."""
         return self._bytes + self._in_progress_bytes >= self.bytes_max
 
+    async def wait_for_capacity(self) -> None:
+        """Return once the buffer is not full, or `stop_waiting()` has been called."""
+        while self.full and not self._is_stopping:
+            self._capacity_freed.clear()
+            await self._capacity_freed.wait()
+
+    def stop_waiting(self) -> None:
+        """End the wait for capacity, now and later, so that the consumer can shut down."""
+        self._is_stopping = True
+        self._capacity_freed.set()
+
     def get_expected_offset(self, partition: int) -> int | None:
         """Return the partition's next expected offset, or None if the partition is not assigned."""
         return self._expected.get(partition)
@@ -97,6 +111,7 @@ class RecordBuffer:
         self._paused.clear()
         self._peeked_until = {}
         self._bytes = 0
+        self._capacity_freed.set()
 
     def skip_to(self, partition: int, offset: int) -> None:
         """Expect `offset` next, because the log no longer has the records before it."""
@@ -107,6 +122,7 @@ class RecordBuffer:
         self._paused.add(partition)
         self._expected[partition] = offset
         self._bytes -= sum(estimate_memory_bytes(record.value) for record in self._records.pop(partition, ()))
+        self._capacity_freed.set()
 
     def resume(self, partition: int) -> int:
         """Accept the partition's records again, and return the offset to read from."""
@@ -166,3 +182,4 @@ class RecordBuffer:
     def finish_micro_batch(self) -> None:
         """Free the capacity that the last micro-batch used."""
         self._in_progress_bytes = 0
+        self._capacity_freed.set()

@@ -194,13 +194,12 @@ class LakeWriter:
         return self._retry(lambda: self._restorer.restore(numbers), should_abort)
 
     def find_first_offset(self, number: int, offset: int, end: int) -> int:
-        """Return the first existing offset in `range(offset, end)`, or `end`. This reads independently of Faust."""
+        """Return the first existing offset in `range(offset, end)`, or `end`. This reads independently of Faust.
+
+        Raise FencedError if the log starts after `offset` or ends before `end`.
+        """
         records = self._restorer.get_log_client().read(LOG_BATCHES, number, offset, end)
         return next((record.offset for record in records), end)
-
-    def fetch_start_offset(self, number: int) -> int:
-        """Return the offset of the oldest record that the log still has in a partition."""
-        return self._restorer.query_log(lambda: self._restorer.get_log_client().offsets(LOG_BATCHES, number)[0])
 
     # Shard handovers
 

@@ -20,6 +20,7 @@ from edgewater.status.health import ProcessHealth
 from edgewater.system.clock import ManualClock
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.work_size import function_time
+from stream_jobs.worker.consuming.read_positions import SEEKS_MAX
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings
@@ -391,6 +392,34 @@ def test_rewound_log_raises_an_alert_and_is_reread_without_duplicates() -> None:
     run(world, scenario)
     assert world.lake.identities() == expected_rows([*made, ("dev-0", 4, 3)])
     assert "rewound" in world.reports[-1]["alarms"][0]["text"]
+
+
+def test_running_worker_reports_unread_records_that_were_deleted_and_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("stream_jobs.worker.consuming.read_positions._SEEK_INTERVAL_S", 0.0)
+    world = World()
+    first, last = ("first", 1, 3), ("last", 1, 3)
+    world.log.append(0, readings_message("first", 1))
+
+    async def scenario() -> None:
+        world.positions = await world.service.on_assigned([0])
+        await world.deliver()
+        await until_async(lambda: world.service.get_consumed_offsets([0]) == {0: 1}, "the position")
+        world.log.append(0, readings_message("deleted", 1), readings_message("last", 1))
+        world.log.delete_before(0, 2)
+
+        # After each seek to a deleted offset, a consumer continues at the start of the log.
+        for _ in range(SEEKS_MAX + 1):
+            world.positions = {0: 2}
+            await world.deliver()
+        assert world.sought == [{0: 1}] * SEEKS_MAX + [{0: 2}]
+
+        world.positions = {0: 2}
+        await world.deliver()
+        await until_async(lambda: world.written([first, last]), "the rows after the deleted ones")
+
+    run(world, scenario)
+    assert world.lake.identities() == expected_rows([first, last])
+    assert "deleted" in world.reports[-1]["alarms"][0]["text"]
 
 
 def test_records_dropped_by_the_consumer_are_refetched_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
