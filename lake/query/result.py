@@ -25,6 +25,8 @@ __all__ = ["BatchStream", "Result"]
 
 _ROWS_PRINTED = 40
 _DAY_US = 86_400_000_000
+_HUGEINT = pa.decimal128(38, 0)
+"""The type in which DuckDB hands over its 128-bit integers, such as the result of `sum` and `count_if`."""
 
 
 class BatchStream(Protocol):
@@ -104,9 +106,20 @@ class Result:
         return list(table.to_pylist())
 
     def df(self) -> Any:
-        """Return the result as a `pandas.DataFrame`. Raise ModuleNotFoundError if pandas is not installed."""
-        _import_optional("pandas")
-        return self._table.to_pandas()
+        """Return the result as a `pandas.DataFrame`. Raise ModuleNotFoundError if pandas is not installed.
+
+        Sums and counts of integers are `int64`, or `Int64` if one is null. Beyond 64 bits, they are `Decimal`.
+        """
+        pandas = _import_optional("pandas")
+        columns = [_narrow_integers(column) for column in self._table.columns]
+        frame = pa.table(columns, names=self.columns, metadata=self.schema.metadata).to_pandas()
+
+        # Beside a null, pandas makes floats, which round and cannot be multiplied by a Decimal.
+        nullable_types = {pa.int64(): pandas.Int64Dtype()}
+        for index, column in enumerate(columns):
+            if column.null_count and column.type != self.schema.field(index).type:
+                frame.isetitem(index, column.to_pandas(types_mapper=nullable_types.get).array)
+        return frame
 
     def pl(self) -> Any:
         """Return the result as a `polars.DataFrame`. Raise ModuleNotFoundError if Polars is not installed."""
@@ -187,6 +200,16 @@ class Result:
         elif text.cells_cut:
             lines.append(f"({ellipsis} is cut; {hint})")
         return "\n".join(lines)
+
+
+def _narrow_integers(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Return a column of 128-bit integers as `int64` if all of its values fit, and any other column as it is."""
+    if column.type != _HUGEINT:
+        return column
+    try:
+        return column.cast(pa.int64())
+    except pa.ArrowInvalid:
+        return column
 
 
 def _import_optional(package: str) -> Any:

@@ -1,6 +1,7 @@
 """Convert results to the frames of pandas and Polars. `make test` does not install Polars."""
 
 import io
+from decimal import Decimal
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -32,3 +33,40 @@ def test_result_converts_to_data_frames_under_both_method_names() -> None:
         "pandas",
         "polars",
     )
+
+
+def test_sums_and_counts_of_integers_are_numbers_to_pandas():
+    result = run_query([], "SELECT sum(n) AS made, count_if(n > 5) AS busy, sum(n) AS made FROM range(10) t(n)")
+
+    frame = result.df()
+
+    assert list(frame.dtypes) == ["int64"] * 3
+    assert list(frame.sum(numeric_only=True)) == [45, 4, 45]
+    assert frame.iloc[:, 0].mul(Decimal("0.32")).item() == Decimal("14.40")
+    assert result.schema.field(0).type == pa.decimal128(38, 0)
+
+
+@pytest.mark.parametrize(
+    ("values", "dtype"),
+    [
+        ([], "int64"),
+        ([None], "Int64"),
+        ([2**63 - 1, -(2**62)], "int64"),
+        ([1, 2**63], "object"),
+        ([1, -(2**63) - 1], "object"),
+        ([2**53 + 1, None], "Int64"),
+        ([2**63, None], "object"),
+    ],
+)
+def test_frame_holds_large_integers_exactly(values, dtype):
+    column = run_query([], "SELECT unnest(?::HUGEINT[]) AS n", [values]).df()["n"]
+
+    assert column.dtype == dtype
+    assert [int(value) for value in column.dropna()] == [value for value in values if value is not None]
+    assert list((column * Decimal("0.5")).dropna()) == [Decimal(value) / 2 for value in values if value is not None]
+
+
+def test_frame_keeps_declared_decimals():
+    frame = run_query([], "SELECT 1.50::DECIMAL(38, 2) AS price, 7::DECIMAL(9, 0) AS pieces").df()
+
+    assert [type(frame[name][0]) for name in frame] == [Decimal, Decimal]
