@@ -36,6 +36,7 @@ __all__ = ["LIFETIME_SPANS"]
 
 _SERIES = "WINDOW series AS (PARTITION BY device, name ORDER BY span_number)"
 _MODULUS = "coalesce(rollover::DOUBLE, 0)"
+_SHORT_CHANGES = 5
 
 # A register moves the shorter way round, so a stray zero and its return cancel each other and add no turn.
 _STEPS = f"""
@@ -99,15 +100,20 @@ _LEAVES_BRIEFER_LEVEL = """
     value + step <> 0 AND previous_step / step <= -0.5 AND previous_start_us >= ending.earliest_us
     AND start_us - previous_start_us < ending.end_us - start_us - (end_us - start_us)"""
 
-# Good readings rise, so the lowest one that is back is the first good one, whatever lay between.
+_RETURNS = "WINDOW returns AS (PARTITION BY device, name, number ORDER BY ending.last_number)"
+# Good readings rise, so a return can be the first good one only if it is lower than all earlier ones.
+_LOWER_RETURNS = f"""
+    FROM ({_select_returns("number", "true")} UNION ALL {_select_returns("jumps", "is_jump")}) {_RETURNS}
+    QUALIFY ending.net < coalesce(
+        min(ending.net) OVER (returns ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 'infinity'::DOUBLE)"""
+
+# The first return may be a spike, and the lowest may be another dip, so all of them are judged.
 _GLITCHES = f"""
     SELECT device, name, 'glitch' AS kind, number AS first_number, span_number AS first_span, start_us, latest_us,
         value, before, after AS first_inside, unnest(ending),
-        coalesce({_LEAVES_BRIEFER_LEVEL}, false) AS leaves_briefer_level
-    FROM (
-        SELECT device, name, number, span_number, start_us, end_us, latest_us, value, before, after, step,
-            previous_step, previous_start_us, min(ending) AS ending
-        FROM ({_select_returns("number", "true")} UNION ALL {_select_returns("jumps", "is_jump")}) GROUP BY ALL)"""
+        coalesce({_LEAVES_BRIEFER_LEVEL}, false) AS leaves_briefer_level,
+        coalesce(lead(ending.last_number) OVER returns - ending.last_number < {_SHORT_CHANGES}, false) AS is_soon_undone
+    FROM ({_LOWER_RETURNS}) {_RETURNS}"""
 
 _HAS_PREVIOUS = is_in_reach("previous_start_us", "change")
 _ADJACENT_RATE = f"""coalesce(least(
@@ -175,7 +181,7 @@ _MEASURES = f"""
 # A leap that a fall nearby may undo does not show how fast the meter can count.
 _EVIDENCE = f"""
     SELECT *, end_us - start_us AS duration_us, greatest(abs(value), {_MODULUS}) AS level,
-        last_number - first_number < 5 AS is_short,
+        last_number - first_number < {_SHORT_CHANGES} AS is_short,
         greatest(top_small_rate, list_max([
             large.rate FOR large IN large_rises
             IF large.rate <= 100 * pace OR large.step BETWEEN 2 * deepest_nearby AND pace * {2 * YEAR_US}
@@ -211,6 +217,14 @@ _RATE = f"""
         WHEN kind = 'half turn' AND NOT {_IS_TINY_FALL} THEN (net + {_MODULUS}) / duration_us
         ELSE net / duration_us END"""
 
+# A glitch ends at the first return that lasts, and that the rises around it contradict least.
+_FINDINGS = f"""
+    SELECT *, {_RATE} AS rate
+    FROM ({_EVIDENCE}) WHERE if(kind = 'glitch', {_IS_GLITCH}, net < 0 OR {_IS_UNKNOWN})
+    QUALIFY row_number() OVER (
+        PARTITION BY device, name, kind, first_number
+        ORDER BY rate IS NULL, is_soon_undone, doubt_of_ends, last_number) = 1"""
+
 # A reading is put on the line of the longest verdict that has it inside. The two spans that meet at a reading agree
 # on that, so they add up even where a dip and a spike overlap.
 _VERDICTS = f"""
@@ -218,9 +232,9 @@ _VERDICTS = f"""
         arg_max(line, (span_number > first_span, last_span - first_span, first_span)) AS opening,
         arg_max(line, (span_number < last_span, last_span - first_span, first_span)) AS closing
     FROM (
-        SELECT device, name, first_span, last_span, struct_pack(before, start_us, pace, rate := {_RATE}) AS line,
+        SELECT device, name, first_span, last_span, struct_pack(before, start_us, pace, rate) AS line,
             unnest(generate_series(first_span, last_span)) AS span_number
-        FROM ({_EVIDENCE}) WHERE if(kind = 'glitch', {_IS_GLITCH}, net < 0 OR {_IS_UNKNOWN}))
+        FROM ({_FINDINGS}))
     GROUP BY ALL"""
 _BRIDGED_RISE = """
     closing.before - opening.before

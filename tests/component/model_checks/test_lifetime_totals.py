@@ -99,6 +99,40 @@ def test_periods_add_up_to_the_last_good_reading_minus_the_first_between_gaps_an
     assert query_totals(data_lake, options) == expected
 
 
+def simulate_returning_dips(chance):
+    """Return a meter's true hourly totals, and its readings. Later dips touch the level that a glitch left."""
+    totals = list(itertools.accumulate((chance.uniform(50, 150) for _ in range(200)), initial=900_000))
+    readings = list(totals)
+    first = chance.randint(10, 30)
+    factors = sorted(chance.uniform(0, 0.9) for _ in range(chance.randint(1, 3)))
+    factors = chance.choice([factors, factors, [*factors, 20], [20]])
+    readings[first : first + len(factors)] = [totals[first] * factor for factor in factors]
+
+    hour = first + chance.choice([12, 20, 40, 150])
+    for _ in range(chance.randint(1, 2)):
+        old_level = chance.uniform(totals[first - 1], totals[first])
+        dip = chance.choice([[old_level], [old_level], [0, old_level], [old_level, old_level + 10]])
+        readings[hour : hour + len(dip)] = dip
+        hour += chance.randint(8, 12)
+    return totals, readings
+
+
+@pytest.mark.parametrize("options", ["", ", max_gap := '30 days'"])
+def test_dip_to_the_level_that_an_earlier_glitch_left_changes_no_good_hour(data_lake, seed, options):
+    meters = {str(number): simulate_returning_dips(random.Random(f"{seed} {number}")) for number in range(80)}
+    store_hourly(data_lake, {device: readings for device, (_, readings) in meters.items()})
+    sql = f"""SELECT device, list(increase ORDER BY window_start) AS hours
+        FROM counter_increase(samples, '1 hour', {NEVER}{options}) WHERE covered_s > 0 GROUP BY device"""
+
+    increases = {row["device"]: row["hours"] for row in data_lake.query(sql).dicts()}
+
+    for device, (totals, readings) in meters.items():
+        billed = list(itertools.accumulate(increases[device], initial=totals[0]))
+        good_hours = [hour for hour, total in enumerate(totals) if readings[hour] == total]
+        assert len(billed) == len(totals), device
+        assert [billed[hour] for hour in good_hours] == pytest.approx([totals[hour] for hour in good_hours], abs=0.001)
+
+
 def test_days_of_simulated_meters_are_complete_and_add_up_to_their_use(data_lake, seed):
     histories = {device: simulate_meter(meter, device, seed) for device, meter in METERS.items()}
     data_lake.commit({"samples": to_table(histories.values())})
@@ -130,6 +164,8 @@ EXAMPLES = {
     "a stray zero of an idle meter": ([48200, 48200, 0, 48200], (0, 3)),
     "two spikes of an idle meter": ([500, 500, 900, 500, 500, 500, 900, 500], (0, 7)),
     "several glitches": ([48200, 48201, 99999, 0, 44000, 48205], (5, 5)),
+    "spikes that end a dip": ([*count_up(48200), 0, 48213, 48400, *count_up(48213)], (22, 22)),
+    "a second dip soon after": ([*count_up(48200), 20000, 30000, 48212, 48213, 48209.5, *count_up(48215)], (24, 24)),
     "a small spike": ([*count_up(48200), 48240, *count_up(48211)], (20, 20)),
     "a zero as the first reading": ([0, *count_up(48200)], (9, 9)),
     "a low first reading": ([44000, *count_up(48200)], (9, 9)),
