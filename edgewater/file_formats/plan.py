@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from edgewater.system.repeated_hour import SeriesOrder
+
 __all__ = [
     "CHUNK_ROWS",
     "ColumnPlan",
@@ -186,6 +188,10 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The days (since 1970) whose repeated hour occurs twice in the file. Only descending series use it."""
     folds_by_name: bool = False
     """Whether the repeated hour is resolved for each device and name in long format, and not just for each device."""
+
+    @property
+    def series_order(self) -> SeriesOrder:
+        return SeriesOrder(self.descending, self.opposite_series, self.twice)
 
 
 class FilePosition(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,7 +26,7 @@ from edge_agent.file_import.progress_bar import ProgressBar
 from edge_agent.settings import AgentSettings
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.file_formats import FileOptions, Plan, RejectedRow
-from edgewater.file_formats.reading.timestamp_parser import parse_timezone
+from edgewater.file_formats.reading.local_times import parse_timezone
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 

@@ -12,7 +12,8 @@ from typing import NamedTuple
 from edgewater.errors import SettingsError, quote_value
 from edgewater.file_formats.plan import TimePlan
 from edgewater.file_formats.reading.cell_kinds import is_time_name
-from edgewater.file_formats.reading.timestamp_parser import MICROSECONDS_PER_UNIT, TimestampParser
+from edgewater.file_formats.reading.numeric_times import MICROSECONDS_PER_UNIT
+from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.text.date_formats import DAY_US
 
 from .ambiguity import Answer

@@ -26,11 +26,13 @@ from edgewater.file_formats.reading.arrow_cells import integer_range
 from edgewater.file_formats.reading.blocks import Block, blocks
 from edgewater.file_formats.reading.compression import detect_file_type
 from edgewater.file_formats.reading.day_columns import detect_day_columns
+from edgewater.file_formats.reading.local_times import LocalTimes
 from edgewater.file_formats.reading.reader import series_keys
 from edgewater.file_formats.reading.row_source import RowSource
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.protocol.fixed_phrases import format_zone_note
 from edgewater.system.clock import SystemClock
+from edgewater.system.series_directions import SeriesDirections
 from edgewater.text.plurals import count_of
 
 from .ambiguity import Answer, Question, apply_answer
@@ -44,7 +46,6 @@ from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
 from .own_exports import read_workbook_zone
 from .table_detection import check_single_table, detect_table
-from .time_direction import SeriesDirections
 
 __all__ = ["FileSource", "plan_file"]
 
@@ -220,8 +221,8 @@ def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None
     """Return the plan with its row count, time range and row order, and a sample. `stats` may be known already."""
     stats = stats or _scan_timestamps(path, plan)
     times = stats.times
-    if times.gap_us > _LATE_GAP_US:
-        _raise_wrong_zone(plan, times)
+    if times.local_times.gap_us > _LATE_GAP_US:
+        _raise_wrong_zone(plan, times.local_times)
     if stats.first > stats.last:
         first = next(block for block in blocks(path, plan.table, FilePosition(), size=1) if block.lines)
         reason = times.explain_invalid([first.columns[index][0] for index in plan.time.indexes])
@@ -230,18 +231,19 @@ def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None
             "write them as 2024-03-13 08:00:00, or choose other columns with --time"
         )
 
-    time = stats.directions.apply(plan.time, times)
+    order = stats.directions.find_order(times.local_times.repeated_hour)
+    time = msgspec.structs.replace(plan.time, descending=order.descending, opposite_series=order.opposite_series)
     if time != plan.time:
         # Only a pass in the right directions shows on which days the repeated hour occurs twice.
         stats = _scan_timestamps(path, msgspec.structs.replace(plan, time=time))
-        time = msgspec.structs.replace(time, twice=tuple(sorted(stats.times.twice)))
+        time = msgspec.structs.replace(time, twice=tuple(sorted(stats.times.local_times.repeated_hour.twice)))
         plan = msgspec.structs.replace(plan, time=time)
         if time.twice:
             stats = _scan_timestamps(path, plan)
     return msgspec.structs.replace(plan, row_count=stats.rows, first_us=stats.first, last_us=stats.last), stats.sample
 
 
-def _raise_wrong_zone(plan: Plan, times: TimestampParser) -> None:
+def _raise_wrong_zone(plan: Plan, times: LocalTimes) -> None:
     offset = times.winter_offset_hours
     zone = f"Etc/GMT{-offset:+d}" if offset else "UTC"
     raise AmbiguousFileError(

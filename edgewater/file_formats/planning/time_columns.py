@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.file_formats.plan import TimePlan
 from edgewater.file_formats.reading.cell_kinds import is_time_heading, is_time_name
-from edgewater.file_formats.reading.timestamp_parser import LOCAL_UNITS, TimestampParser, parse_timezone
+from edgewater.file_formats.reading.local_times import parse_timezone
+from edgewater.file_formats.reading.numeric_times import LOCAL_UNITS
+from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.protocol.fixed_phrases import describe_assumed_zone
 from edgewater.text.date_formats import (
     AMBIGUOUS_ZONES,

@@ -18,6 +18,7 @@ from edgewater.file_formats.reading import csv_rows, reader
 from edgewater.file_formats.reading.blocks import blocks
 from edgewater.file_formats.reading.csv_fast_path import columns_of
 from edgewater.file_formats.reading.reader import read_batches
+from edgewater.file_formats.reading.text_times import TextTimeParser
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
@@ -104,7 +105,7 @@ def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch
         raise ValueError
 
     monkeypatch.setattr(csv_rows, "columns_of", lambda *_: None)
-    monkeypatch.setattr(TimestampParser, "_by_minutes", no_time)
+    monkeypatch.setattr(TextTimeParser, "_parse_by_minute", no_time)
     monkeypatch.setattr(planner._EarlyTimestampScan, "add", lambda *_: None)
     monkeypatch.setattr(reader, "_plain_numbers", lambda *_: None)
     assert in_columns == told(path, options)

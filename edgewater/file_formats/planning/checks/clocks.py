@@ -8,7 +8,7 @@ from collections import defaultdict
 from datetime import datetime, timedelta
 
 from edgewater.errors import quote_value
-from edgewater.file_formats.reading.timestamp_parser import parse_timezone
+from edgewater.file_formats.reading.local_times import parse_timezone
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.text.date_formats import DAY_US
 

@@ -18,7 +18,9 @@ from edgewater.file_formats.planning.columns import AmbiguousFileError, Classifi
 from edgewater.file_formats.planning.plan_description import format_date_in_words
 from edgewater.file_formats.planning.time_columns import plan_timestamps
 from edgewater.file_formats.reading.cell_kinds import is_time_name
-from edgewater.file_formats.reading.timestamp_parser import MICROSECONDS_PER_UNIT, TimestampParser, parse_timezone
+from edgewater.file_formats.reading.local_times import parse_timezone
+from edgewater.file_formats.reading.numeric_times import MICROSECONDS_PER_UNIT
+from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.text.date_formats import AMBIGUOUS_ZONES, DAY_US, parse_utc_offset
 
 from .evidence import Evidence, option_answer

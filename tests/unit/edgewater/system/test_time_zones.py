@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import RejectError
-from edgewater.file_formats.reading.timestamp_parser import parse_timezone
+from edgewater.file_formats.reading.local_times import parse_timezone
 from edgewater.system.time_zones import check_timezone, resolve_timezone
 from edgewater.system.zone_rules import load_zone
 from stream_jobs.mappings.definition.config import parse_mappings

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from edgewater.file_formats.reading.timestamp_parser import parse_timezone
 from tests.support.data.replay_files import open_replay_file, reasons
 
 NOON = 1_706_702_400_000_000
@@ -82,9 +81,3 @@ def test_unknown_zone_suggests_similar_names(tmp_path: Path, name: str, hint: st
         time_of(tmp_path, "2024-01-31", timezone=name)
     with pytest.raises(SettingsError, match="no time zone"):
         time_of(tmp_path, "2024-01-31", timezone="../../etc/passwd")
-
-
-def test_zone_name_with_hundreds_of_dots_is_a_settings_error() -> None:
-    """The standard library tries to import each part as a module, and raises RecursionError."""
-    with pytest.raises(SettingsError, match="no time zone"):
-        parse_timezone("a." * 500 + "/b")

@@ -1,4 +1,4 @@
-"""Find out whether each series of a file runs forwards or backwards, which decides how autumn's repeated hour is read.
+"""Find out whether each series runs forwards or backwards, which decides how autumn's repeated hour is read.
 
 Only rows of one series are compared. The step from one device's last row to the next device's first says nothing.
 
@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
-from edgewater.file_formats.plan import TimePlan
-from edgewater.file_formats.reading.timestamp_parser import TimestampParser
+from edgewater.system.repeated_hour import RepeatedHour, SeriesOrder
+from edgewater.system.zone_offsets import HOUR_US
 
 __all__ = ["SeriesDirections"]
 
-_UNCERTAIN_US = 2 * 3_600_000_000
+_UNCERTAIN_US = 2 * HOUR_US
 """Two times that are closer may both be in the repeated hour."""
 
 
@@ -34,23 +32,23 @@ class SeriesDirections:
                 self._first_us.setdefault(key, us)
                 self._last_us[key] = us
 
-    def apply(self, plan: TimePlan, parser: TimestampParser) -> TimePlan:
-        """Return `plan` with the directions, if they matter. `parser` has parsed all rows."""
-        uncertain_steps = parser.steps_in_repeated_hour
+    def find_order(self, hour: RepeatedHour) -> SeriesOrder:
+        """Return the directions if they matter, without `twice`. `hour` has seen all rows."""
+        uncertain_steps = hour.steps_inside
         if not uncertain_steps:
-            return plan
+            return SeriesOrder()
 
-        directions = {key: self._find_direction(key, parser) for key in self._first_us}
+        directions = {key: self._find_direction(key, hour) for key in self._first_us}
         # A series that has no rows outside the repeated hour follows the others.
         is_descending = (sum(directions.values()) or uncertain_steps.total()) < 0
         opposite = 1 if is_descending else -1
         opposite_series = sorted(key for key in uncertain_steps if directions[key] == opposite)
-        return msgspec.structs.replace(plan, descending=is_descending, opposite_series=tuple(opposite_series))
+        return SeriesOrder(is_descending, tuple(opposite_series))
 
-    def _find_direction(self, key: str, parser: TimestampParser) -> int:
+    def _find_direction(self, key: str, hour: RepeatedHour) -> int:
         """Return 1 for forwards, -1 for backwards, and 0 if the series does not show it."""
         # These steps come first, because a file may list the days backwards and the hours of each day forwards.
-        if steps := parser.steps_around_repeated_hour[key]:
+        if steps := hour.steps_around[key]:
             return 1 if steps > 0 else -1
 
         span_us = self._last_us[key] - self._first_us[key]

@@ -1,0 +1,82 @@
+"""Tell the two occurrences of autumn's repeated hour apart, by the order of each series' local times.
+
+The second occurrence starts where a series steps back in time, or where hourly rows have the same time twice.
+`series_directions.py` finds out which series run backwards.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import NamedTuple
+
+from edgewater.system.zone_offsets import HOUR_US, ZoneOffsets
+from edgewater.text.date_formats import DAY_US
+
+__all__ = ["RepeatedHour", "SeriesOrder", "SeriesState"]
+
+SeriesState = tuple[int, int, int]
+"""The last local time of a series, its fold (1 in the second occurrence) and its last step. Imports store it."""
+
+
+class SeriesOrder(NamedTuple):
+    """The directions in which the series of a file or message run."""
+
+    descending: bool = False
+    """Whether the newest row comes first in each series, apart from `opposite_series`."""
+    opposite_series: tuple[str, ...] = ()
+    twice: tuple[int, ...] = ()
+    """The days (since 1970) that have both occurrences. Only descending series use it."""
+
+
+class RepeatedHour:
+    """Follows each series through the days on which the zone's offset changes."""
+
+    def __init__(self, offsets: ZoneOffsets, order: SeriesOrder) -> None:
+        self._offsets = offsets
+        self._order = order
+        self._opposite_series = frozenset(order.opposite_series)
+        self.states: dict[str, SeriesState] = {}
+        self.twice: set[int] = set()
+        """The days on which a series has gone through both occurrences."""
+        self.steps_inside = Counter[str]()
+        """For each series, its steps forward minus its steps back between two times of a repeated hour."""
+        self.steps_around = Counter[str]()
+        """The same for its steps into and out of that hour, whose direction is certain."""
+
+    def is_descending(self, key: str) -> bool:
+        return self._order.descending != (key in self._opposite_series)
+
+    def resolve_fold(self, key: str, local_us: int) -> int:
+        """Take the next time of the series `key`. Return 1 if it is in the second occurrence, and otherwise 0."""
+        last_state = self.states.get(key, (0, 0, 0))
+        last_us, _, last_step_us = last_state
+        is_repeated = self._offsets.is_repeated(local_us)
+        is_same_day = last_us // DAY_US == local_us // DAY_US
+        was_repeated = is_same_day and self._offsets.is_repeated(last_us)
+
+        direction = (local_us > last_us) - (local_us < last_us)
+        if was_repeated and is_repeated:
+            self.steps_inside[key] += direction
+        elif is_same_day and (was_repeated or is_repeated):
+            self.steps_around[key] += direction
+
+        if not is_repeated:
+            fold = 0
+        elif was_repeated:
+            fold = self._step_inside(key, local_us, last_state)
+        else:
+            # A series that runs backwards meets the second occurrence first, if there are both.
+            fold = int(self.is_descending(key) and local_us // DAY_US in self._order.twice)
+        self.states[key] = (local_us, fold, abs(local_us - last_us) or last_step_us)
+        return fold
+
+    def _step_inside(self, key: str, local_us: int, last_state: SeriesState) -> int:
+        last_us, last_fold, last_step_us = last_state
+        is_descending = self.is_descending(key)
+        # Hourly rows repeat the same time, while more frequent rows step back.
+        steps_back = local_us > last_us if is_descending else local_us < last_us
+        repeats_hour = local_us == last_us and last_step_us >= HOUR_US
+        if steps_back or repeats_hour:
+            self.twice.add(local_us // DAY_US)
+            return 0 if is_descending else 1
+        return last_fold
