@@ -9,7 +9,9 @@ import pytest
 
 import edgewater
 from lake.commits import open_commits
+from lake.derived.merging import plan_stored_table
 from lake.maintenance.clock_watch import confirm_clock
+from stream_jobs.engine.final_definitions import plan_final_table
 from tests.compatibility.releases.samples import releases_with, rows_of, unpacked, wait_for_rows
 from tests.compatibility.releases.test_plant import running
 from tests.compatibility.releases.write_derived_sample import DASHBOARD, RESULTS, append_readings
@@ -37,6 +39,34 @@ def test_frozen_results_are_read_although_their_readings_are_gone(release, folde
         assert rows_of(lake, "SELECT count(*), max(temp) FROM warm") == [(days, 20)]
         for sql, row in RESULTS.items():
             assert rows_of(lake, sql) == [tuple(row)], sql
+
+
+@pytest.mark.parametrize(
+    ("sample", "kind"),
+    [
+        pytest.param(release, kind, id=f"{release.name}-{kind}")
+        for kind in ("derived", "plant", "customers", "meters")
+        for release in releases_with(f"{kind}.tar.xz")
+        if release.name != "b4a9e3b"  # It stored no fingerprints.
+    ],
+)
+def test_no_table_of_a_release_has_to_be_computed_again(sample, kind, tmp_path):
+    """The engine recomputes a table whose plan has another fingerprint than its progress."""
+    (catalog,) = unpacked(sample, kind, tmp_path).glob("**/lake/tables/job_catalog")
+    stored, planned = {}, {}
+    with open_commits(catalog.parent.parent) as commits:
+        snapshot = commits.snapshot()
+        for entry in snapshot.catalog:
+            progress = snapshot.progress.read_progress(entry.name)
+            if entry.kind == "stored":
+                planned[entry.name] = plan_stored_table(snapshot, entry, progress).fingerprint
+                stored[entry.name] = progress.definition
+            elif entry.kind == "final":
+                planned[entry.name] = plan_final_table(snapshot, entry).plan.fingerprint
+                stored[entry.name] = progress.definition
+
+    assert stored
+    assert planned == stored
 
 
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
