@@ -33,7 +33,8 @@ from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
 
 from .lake_outage import LakeOutageNotifier
 from .rule_watch import RuleWatch
-from .service import INTERVAL_S, AlarmService
+from .service import AlarmService
+from .status_poller import INTERVAL_S
 
 __all__ = ["run_alarms"]
 

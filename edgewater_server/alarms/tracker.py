@@ -123,6 +123,8 @@ class AlarmTracker:
         self._changed: set[AlarmRecord] = set()
         self._keys: OrderedDict[str, AlarmKey] = OrderedDict()
         self._last_number = 0
+        self._table_version: int | None = None
+        """The version of the alarms table whose user actions have been applied."""
 
         if ALARMS in snapshot.tables:
             is_closed = "closed_by IS NOT NULL AND condition_until IS NULL" if _has_closed_by(snapshot) else "false"
@@ -366,6 +368,10 @@ class AlarmTracker:
 
     def load_user_actions(self, snapshot: InternalSnapshot, now: datetime) -> None:
         """Apply what users have written to the alarms table: acknowledgements, mutes, and requests to close."""
+        if self._table_version == snapshot.versions.get(ALARMS):
+            return
+        self._table_version = snapshot.versions.get(ALARMS)
+
         is_closed = "closed_by IS NOT NULL" if _has_closed_by(snapshot) else "false"
         sql = f"FROM {ALARMS} WHERE muted_until > ? OR (state = 'raised' AND (confirmed IS NOT NULL OR {is_closed}))"
         self.muted = {}

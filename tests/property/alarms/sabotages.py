@@ -62,7 +62,7 @@ SABOTAGES = {
     # Remote sites
     "send-intervals-are-ignored": _replace(
         REMOTE_SEEDS_FROM,
-        "service:AlarmService.run_once",
+        "evaluators:RuleEvaluators.evaluate_queries",
         "snapshot, self._send_intervals)",
         "snapshot, {})",
     ),

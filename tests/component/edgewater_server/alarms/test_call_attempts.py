@@ -225,7 +225,7 @@ def test_restart_is_reported_to_operators_only_and_again_after_its_alarm_was_clo
         return [notice["text"] for notice in service.get_status_fields()["notices"]]
 
     monkeypatch.setattr(restarts, "CHECK_INTERVAL_S", 0)
-    monkeypatch.setattr("edgewater_server.alarms.service.INTERVAL_S", 0)
+    monkeypatch.setattr("edgewater_server.alarms.status_poller.INTERVAL_S", 0)
     customer = '[to.customer]\nfile = "customer.jsonl"\ndevice = "boiler-1"\n'
     Path("edgewater.toml").write_text(SETTINGS.replace('"log"]', '"log", "customer"]') + customer)
     headers = {"Edgewater-Outcome": "done", "Edgewater-Run": "1"}

@@ -9,6 +9,7 @@ from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.delivery.notification import SENT
+from edgewater_server.alarms.exporters import Exporters
 from edgewater_server.alarms.incremental_reader import SPARE_SESSIONS, IncrementalReader
 from lake.tables.schema import READINGS
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, SynchronousAlarmService
@@ -78,7 +79,7 @@ def reads(monkeypatch):
     ids=["threshold", "change", "home assistant"],
 )
 def test_sessions_level_off_in_memory_and_in_the_lake(tmp_path, monkeypatch, reads, settings, day_s):
-    monkeypatch.setattr(SynchronousAlarmService, "_listen_for_births", lambda *_: None)
+    monkeypatch.setattr(Exporters, "_listen_for_births", lambda *_: None)
     site = Site(tmp_path, settings)
     site.live(days=7, day_s=day_s)
 

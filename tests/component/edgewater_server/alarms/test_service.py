@@ -116,7 +116,10 @@ def readings(
 class SynchronousAlarmService(AlarmService):
     """A service that needs no stack. Each run evaluates all rules and waits for its deliveries."""
 
-    def _read_stack_status(self):
+    def __init__(self, *arguments, **options) -> None:
+        super().__init__(*arguments, read_status=lambda _: self.read_status(), **options)
+
+    def read_status(self):
         devices = {"at": 0.0, "devices": [], "known": 0}
         hearing = {
             "at": 0.0,
@@ -128,10 +131,10 @@ class SynchronousAlarmService(AlarmService):
         return {**hearing, "partitions": {0: {"offset": 0, "end": 0}}}
 
     def run_once(self) -> None:
-        self._next_status_check_s = 0.0
+        self._poller._due_s = 0.0
         if self._is_loaded:
-            self._queries._due_s.clear()
-            for export in (export for results in self._results for export in results._exports.values()):
+            self._evaluators._queries._due_s.clear()
+            for export in (export for results in self._exporters._results for export in results._exports.values()):
                 export._due_s = 0.0
         super().run_once()
         self._sender.wait(DEADLINE_S)
@@ -307,7 +310,7 @@ class TestNoDataRules:
             "devices": {"at": 1000.0, "devices": [pump], "known": 1},
             "problems": ProblemList(),
         }  # fmt: skip
-        monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: {**document, "partitions": {}})
+        monkeypatch.setattr(SynchronousAlarmService, "read_status", lambda _: {**document, "partitions": {}})
         stack.file.write_text(SILENT + ME.format(stack.told))
         process = stack.start_service()
         process.run_once()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.alarms import service
+from edgewater_server.alarms import status_poller
 from edgewater_server.alarms.receivers import mqtt
 from edgewater_server.exports import home_assistant
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
@@ -23,7 +23,7 @@ TANK = {"tank": (b"40.5", b"online")}
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
-    monkeypatch.setattr(service, "INTERVAL_S", 0.0)
+    monkeypatch.setattr(status_poller, "INTERVAL_S", 0.0)
     monkeypatch.setattr(home_assistant, "PUBLISH_INTERVAL_S", 0.0)
 
 

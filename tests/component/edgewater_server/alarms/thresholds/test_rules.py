@@ -118,7 +118,9 @@ def test_uncommitted_rows_need_a_query_only_if_they_may_change_an_alarm(tmp_path
         worker.hold([row | {"ts": now - timedelta(seconds=age_s)}])
         with patch.object(incremental_reader, "stream_query", wraps=incremental_reader.stream_query) as query:
             stack.process.run_once()
-        assert stack.process._thresholds.last_seqs[device, 1] == row["seq"]  # A step of the clock relies on this.
+        assert (
+            stack.process._evaluators.thresholds.last_seqs[device, 1] == row["seq"]
+        )  # A step of the clock relies on this.
         return query.called
 
     worker.send(0)
@@ -141,8 +143,8 @@ def test_held_value_raises_only_while_the_lake_is_current_and_a_late_row_retract
     )
     row = {"ts": at, "received_at": at, "device": "door", "name": "temperature", "value": 1.0, "epoch": 1, "seq": 1}
     stack.lake.write({"readings": table_of([row])})
-    document = {**stack.process._read_stack_status(), "partitions": {0: {"offset": 3, "end": 9}}}
-    monkeypatch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
+    document = {**stack.process.read_status(), "partitions": {0: {"offset": 3, "end": 9}}}
+    monkeypatch.setattr(SynchronousAlarmService, "read_status", lambda _: document)
     stack.process.run_once()
     assert alarms(stack) == []
     document["partitions"] = {0: {"offset": 9, "end": 12}}
@@ -200,10 +202,10 @@ def test_disconnected_bridge_raises_one_alarm_for_receivers_of_no_data_rules(tmp
     stack = AlarmSetup(tmp_path, SILENT)
     with monkeypatch.context() as patch:
         document = {
-            **stack.process._read_stack_status(),
+            **stack.process.read_status(),
             "processes": [{"name": "bridge", "kind": "bridge", "state": "down"}],
         }
-        patch.setattr(SynchronousAlarmService, "_read_stack_status", lambda _: document)
+        patch.setattr(SynchronousAlarmService, "read_status", lambda _: document)
         stack.process.run_once()
         assert stack.texts() == []
         patch.setattr(built_in_rules, "DISCONNECTED_ALARM_DELAY", timedelta(0))

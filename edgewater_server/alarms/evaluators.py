@@ -1,0 +1,127 @@
+"""Run the evaluator of each kind of rule, and pass its results to the tracker."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from datetime import datetime
+
+from edgewater.status.notices import Notice
+from edgewater.system.clock import Clock
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import DeviceDetails, RuleKind
+from edgewater_server.alarms.queries.query_rules import QueryEvaluator
+from edgewater_server.alarms.queries.query_runner import QueryRunner
+from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_for_workers
+from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
+from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
+from lake.devices.registry import ALL_DEVICES, RegistryEntry
+from lake.internal_snapshot import InternalSnapshot
+from stream_jobs.jobs.state_store import StateEntries
+
+from .built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEvaluator
+from .lateness import update_send_intervals
+from .problem_rules import ProblemEvaluator
+from .saved_state import StatefulPart
+from .timeline import Timeline
+from .tracker import AlarmTracker
+
+__all__ = ["RuleEvaluators"]
+
+
+class RuleEvaluators:
+    """The evaluators of one stack. Call `load()` and then `set_rules()` before the other methods."""
+
+    def __init__(self, timeline: Timeline, clock: Clock, query_runner: QueryRunner, built_in: BuiltInEvaluator) -> None:
+        self._timeline = timeline
+        self._clock = clock
+        self._query_runner = query_runner
+        self._built_in = built_in
+        self._send_intervals: dict[str, float] = {}
+
+    def load(self, stored: Mapping[tuple[str, str], StateEntries]) -> None:
+        """Restore the evaluators, and the timeline that they share."""
+        self.thresholds = ThresholdEvaluator(stored, self._timeline)
+        self._timeline.load(stored, self.thresholds.last_seqs)
+        self._no_data = NoDataEvaluator(stored, self._timeline)
+        self._silent_readings = SilentReadingEvaluator(stored, self._timeline)
+        self._queries = QueryEvaluator(stored, self._timeline, self._clock, self._query_runner)
+        self._problems = ProblemEvaluator(stored, self._timeline)
+
+    def list_stateful_parts(self) -> list[StatefulPart]:
+        """Return the parts that `load()` restores."""
+        return [self._timeline, self.thresholds, self._no_data, self._silent_readings, self._queries, self._problems]
+
+    def set_rules(
+        self,
+        rules: AlarmConfig,
+        registry: dict[str, RegistryEntry],
+        device_details: DeviceDetails,
+        tracker: AlarmTracker,
+    ) -> None:
+        """Switch to these rules and this registry, and continue from the tracker's alarms."""
+        alarms = rules.alarms.values()
+        self._rules = rules
+        self._device_details = device_details
+        self._expected = (registry.keys() - {ALL_DEVICES}).union(*(rule.watches.literal_names for rule in alarms))
+
+        self.thresholds.set_rules(alarms, device_details, registry)
+        silences = tracker.list_holding(RuleKind.NO_DATA)
+        self._no_data.set_alarms(silences)
+        self._silent_readings.set_rules(alarms, silences)
+        self._queries.set_rules(alarms, device_details, tracker.list_holding(RuleKind.QUERY))
+
+    def evaluate_status(
+        self,
+        document: IngestStatus,
+        snapshot: InternalSnapshot,
+        committed_until: datetime | None,
+        tracker: AlarmTracker,
+    ) -> None:
+        """Evaluate the no-data, built-in and problem rules.
+
+        `snapshot` has every row received before `committed_until`, which is None if that time is unknown.
+        """
+        now = self._timeline.now
+        details = self._device_details
+        update_send_intervals(self._send_intervals, document["devices"]["devices"])
+
+        silences = self._no_data.evaluate(document, self._rules.alarms.values(), details, self._expected)
+        sightings = self._no_data.sightings
+        written_until = allow_for_workers(document, committed_until)
+        silences += self._silent_readings.evaluate(snapshot, written_until, sightings, details)
+        tracker.set_devices(itertools.chain(self._expected, sightings.devices if sightings else ()))
+        tracker.update_kind(RuleKind.NO_DATA, silences, now)
+
+        built_in_alarms = [*self._built_in.evaluate(document, self._rules, tracker, now)]
+        tracker.update_kind(RuleKind.BUILT_IN, built_in_alarms, now)
+        problem_alarms = self._problems.evaluate(document, self._rules, details, tracker.is_holding)
+        tracker.update_kind(RuleKind.PROBLEM, problem_alarms, now)
+
+    def evaluate_thresholds(
+        self, snapshot: InternalSnapshot, committed_until: datetime | None, tracker: AlarmTracker
+    ) -> None:
+        """Evaluate the threshold and state rules for the readings that are new in `snapshot`."""
+        for evaluation in self.thresholds.evaluate(snapshot, committed_until):
+            tracker.update_series(evaluation, self._timeline.now)
+
+    def evaluate_queries(
+        self, snapshot: InternalSnapshot, committed_until: datetime | None, tracker: AlarmTracker
+    ) -> None:
+        """Evaluate the rules that run a query, unless the lake is behind and would give wrong answers."""
+        now = self._timeline.now
+        if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
+            tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
+
+    def list_problems(self) -> list[str]:
+        """Return the errors of the rules that cannot be evaluated."""
+        return [*self._queries.problems.values()]
+
+    def list_notices(self) -> list[Notice]:
+        """Return the warnings about rules."""
+        return [*self._no_data.notices, *self._queries.notices, *self.thresholds.notices]
+
+    def cancel_queries(self, timeout_s: float) -> None:
+        """Stop the running queries. This works before `load()` too."""
+        self._query_runner.cancel_all(timeout_s)

@@ -1,0 +1,96 @@
+"""Decide when the alarm service commits, and store its rows and its state in one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import Protocol
+
+import msgspec
+import pyarrow as pa
+
+from edgewater.system.clock import Clock
+from edgewater_server.alarms.thresholds.position_removal import plan_position_removal
+from edgewater_server.exports.result_export import ROWS_MAX
+from lake.commits import Commits
+from lake.stores.object_store_url import is_url
+from lake.tables.schema import ALARMS_JOB
+from stream_jobs.jobs.state_store import StateEntries, StateStore
+
+from .table import get_change_time
+
+__all__ = ["SavedState", "StatefulPart"]
+
+_EXPORT_SAVE_INTERVAL_S = 60.0
+_ROUTINE_SAVE_INTERVAL_S = 600.0
+"""Threshold state can be rebuilt from the readings after a crash, so it is rarely worth a commit of its own."""
+_BILLED_SAVE_INTERVAL_S = 3600.0
+"""The same for an object store, where requests are billed."""
+
+
+class StatefulPart(Protocol):
+    """A part of the service whose state is stored with the alarms."""
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether there is state that must be stored now."""
+
+    def take_changes(self) -> dict[str, StateEntries]:
+        """Return the state to store, by step name."""
+
+
+class SavedState:
+    """The alarm service's state in `lake`. `first_run_at` is when alarms were first evaluated there."""
+
+    def __init__(self, lake: Commits, clock: Clock, now: datetime) -> None:
+        self.store = StateStore(lake, ALARMS_JOB)
+        self.first_run_at = now
+        self._clock = clock
+        self._routine_s = _BILLED_SAVE_INTERVAL_S if is_url(lake.location) else _ROUTINE_SAVE_INTERVAL_S
+        self._changed_at = now
+        self._saved_at_s = 0.0
+        self._committed_transaction: int | None = None
+
+    def load(self) -> Mapping[tuple[str, str], StateEntries]:
+        """Return the stored entries of all parts."""
+        stored = self.store.load()
+        if first_run_at := stored["process", "began"].get("began"):
+            self.first_run_at = msgspec.msgpack.decode(first_run_at)
+        if changed_at := stored["process", "changed"].get("changed"):
+            self._changed_at = max(self._changed_at, msgspec.msgpack.decode(changed_at))
+        return stored
+
+    @property
+    def needs_fencing(self) -> bool:
+        """Whether the state is from another writer's transaction. Committing it again fences that writer."""
+        return self._committed_transaction != self.store.transaction
+
+    def advance_change_time(self, now: datetime) -> datetime:
+        """Return the time that orders the partial rows of messages and calls. It does not go back with the clock."""
+        self._changed_at = get_change_time(self._changed_at, now)
+        return self._changed_at
+
+    def is_save_due(self, parts: Sequence[StatefulPart], delivered_rows: int) -> bool:
+        """Return True if a commit is needed even without new events. `delivered_rows` are exported, but unrecorded."""
+        if any(part.is_changed for part in parts) or delivered_rows >= ROWS_MAX:
+            return True
+
+        unsaved_s = self._clock.monotonic_s() - self._saved_at_s
+        return unsaved_s > (_EXPORT_SAVE_INTERVAL_S if delivered_rows else self._routine_s)
+
+    def commit(
+        self,
+        appends: dict[str, pa.Table],
+        state: dict[str, StateEntries],
+        kept_positions: Mapping[str, list[str]] | None,
+    ) -> None:
+        """Store rows by table and state by step. With `kept_positions`, delete those of the other sessions."""
+        encode = msgspec.msgpack.encode
+        process = {"began": encode(self.first_run_at), "changed": encode(self._changed_at)}
+        removal = partial(plan_position_removal, kept_positions) if kept_positions else None
+
+        self._committed_transaction = None  # If this commit fails, no pass succeeds before one has committed.
+        self.store.commit(appends, state | {"process": process}, removal)
+        self._saved_at_s = self._clock.monotonic_s()
+        self._committed_transaction = self.store.transaction
