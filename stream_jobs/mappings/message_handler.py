@@ -65,14 +65,16 @@ class MappingMessageHandler:
         *,
         sent_readings: SentReadings | None = None,
     ) -> None:
-        """`on_devices_seen` is called with the devices that have sent data since its last call."""
+        """`on_devices_seen` is called with the devices that have sent data since its last call.
+
+        A new version of a mapping shares the counters and Sparkplug's aliases with its `predecessor`.
+        """
         self.mapping = mapping
         self.counts: MappingCounters = predecessor.counts if predecessor else MappingCounters()
         self.decoder = MessageDecoder(mapping, payload_bytes_max)
         if predecessor is not None and predecessor.mapping.format == mapping.format:
             self.decoder.sparkplug = predecessor.decoder.sparkplug
 
-        self._payload_bytes_max = payload_bytes_max
         self._clock = clock
         self._alarm = alarm
         self._dead_letters = dead_letters
@@ -93,19 +95,6 @@ class MappingMessageHandler:
 
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
-
-    def continue_with(self, mapping: Mapping) -> MappingMessageHandler:
-        """Return the handler for a new version of the mapping. It shares the counters and Sparkplug's aliases."""
-        return MappingMessageHandler(
-            mapping,
-            self._payload_bytes_max,
-            self._clock,
-            self._alarm,
-            self._dead_letters,
-            self._on_devices_seen,
-            self,
-            sent_readings=self._sent_readings,
-        )
 
     def handle(
         self,

@@ -26,8 +26,8 @@ from edgewater.system.shared_files.last_good_files import locate, version_of
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.definition.config import parse_document
 from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.mappings.kafka_source.source import KafkaMapping
 
+from .source import SourceThread
 from .sources import MappingSources
 
 __all__ = ["MappingReloader"]
@@ -57,7 +57,7 @@ class MappingReloader:
         # `up` may restart this process after the last mapping was removed.
         self._first = self._good = self._load(self._read_digest(), allow_empty=self.is_under_up)
         self._trial: _Version | None = None
-        self._readers_on_trial: list[KafkaMapping] = []
+        self._threads_on_trial: list[SourceThread] = []
         self._must_restore = False
         self._rejected_digest = self._error = ""
         self._poll_at_s = 0.0
@@ -113,7 +113,7 @@ class MappingReloader:
 
     def _apply_saved_version(self, sources: MappingSources, now_s: float) -> None:
         digest = self._read_digest()
-        earlier_readers = sources.kafka_mappings
+        proven_threads = set(sources.list_threads()).difference(self._threads_on_trial)
         try:
             version = self._load(digest, allow_empty=True)
             if self._get_stamp() != self._stamp:
@@ -127,20 +127,16 @@ class MappingReloader:
         self._load_at_s = math.inf
         self._rejected_digest = self._error = ""
         self._trial = version
-        self._readers_on_trial = [
-            reader
-            for reader in sources.kafka_by_mapping.values()
-            if reader in self._readers_on_trial or reader not in earlier_readers
-        ]
+        self._threads_on_trial = [thread for thread in sources.list_threads() if thread not in proven_threads]
         self._follow_trial()
 
     def _follow_trial(self) -> None:
         if self._trial is None:
             return
 
-        # The states are read first, because a reader that fails sets `failure` before its state.
-        is_starting = any(reader.state == "connecting" for reader in self._readers_on_trial)
-        failure = next((reader.failure for reader in self._readers_on_trial if reader.failure), None)
+        # The states are read first, because a thread that fails sets `failure` before its state.
+        is_starting = any(thread.is_starting for thread in self._threads_on_trial)
+        failure = next((thread.failure for thread in self._threads_on_trial if thread.failure), None)
         if failure is not None:
             self._reject(self._trial.digest, failure)
             self._must_restore = True
@@ -150,7 +146,7 @@ class MappingReloader:
             self._good = self._trial
             _log.info("%s was saved; running %s", self._path, count_of(len(self._good.mappings), "mapping"))
         self._trial = None
-        self._readers_on_trial = []
+        self._threads_on_trial = []
 
     def _reject(self, digest: str, error: BaseException) -> None:
         reason = make_printable(str(error) or repr(error))[:_ERROR_CHARACTERS_MAX]

@@ -15,7 +15,7 @@ from stream_jobs.mappings.decoding import decode
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder, UniformItems
 from stream_jobs.mappings.decoding.payload_times import parse_time_us, parse_times_us
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.kafka_source import source as kafka_source
+from stream_jobs.mappings.kafka_source import reader as kafka_reader
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
@@ -23,6 +23,7 @@ from stream_jobs.mappings.writing import batch_rows
 from stream_jobs.mappings.writing.collector import BatchCollector
 from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
+from tests.support.fakes.mapping_service import get_mqtt_source
 
 RULES = [
     "", 'time = "t"', 'time = "t"\ntimezone = "Europe/Berlin"\nfields = ["a", "x.y"]', 'value = "a"\ntime = "t"',
@@ -86,8 +87,8 @@ def as_columns(monkeypatch):
     monkeypatch.setattr(decode, "READINGS_MAX", 28)
     monkeypatch.setattr(decode, "ITEMS_MAX", 15)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", 1000)
-    monkeypatch.setattr(kafka_source, "UNIFORM_GROUP_SIZE", 4)
-    monkeypatch.setattr(kafka_source, "CHUNK_BYTES_MAX", 9000)
+    monkeypatch.setattr(kafka_reader, "UNIFORM_GROUP_SIZE", 4)
+    monkeypatch.setattr(kafka_reader, "CHUNK_BYTES_MAX", 9000)
     results, convert = [], MessageDecoder._to_uniform_items
 
     def convert_and_record(*arguments):
@@ -105,7 +106,7 @@ def test_arrays_over_mqtt_give_the_batches_and_dead_letters_of_the_general_path(
 
     def run(*, general):
         service = MappingService(MappingSettings(batch_rows_max=45, payload_bytes_max=6000), [mapping], ManualClock())
-        session, entries, alerts = service._sources.sessions[0], [], []
+        session, entries, alerts = get_mqtt_source(service).sessions[0], [], []
         service._collector._session_of = lambda device: f"session{len(device) % 2}"
         service._log_writer.put = entries.append
         session.handler._alarm = alerts.append
@@ -114,7 +115,7 @@ def test_arrays_over_mqtt_give_the_batches_and_dead_letters_of_the_general_path(
         with closing(service._log_writer):
             sizes = []
             for number, (topic, payload) in enumerate(messages, 1):
-                service._on_message(session, SessionMessage(topic, payload, number, 1, False, False))
+                get_mqtt_source(service)._on_message(session, SessionMessage(topic, payload, number, 1, False, False))
                 sizes.append(service._collector.bytes)
             service._flush()
         # Only the order within a producer session matters.
@@ -145,7 +146,7 @@ def test_kafka_records_give_the_chunks_of_the_general_path(rule, seed, as_column
         )
         if general:
             handler.decoder._fast_paths.clear()
-        with closing(kafka_source.KafkaMapping(handler, MappingSettings(batch_rows_max=45), clock, print)) as source:
+        with closing(kafka_reader.KafkaMapping(handler, MappingSettings(batch_rows_max=45), clock, print)) as source:
             while left:
                 count, batches, dead_letters = source._decode_chunk(left, 5, "session")
                 chunks.append((count, [(one.stream, one.body, one.bytes) for one in batches], dead_letters))

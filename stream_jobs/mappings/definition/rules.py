@@ -131,6 +131,12 @@ class Mapping:
         return not (self.kafka or self.http_token)
 
     @property
+    def source_kind(self) -> str:
+        if self.uses_mqtt:
+            return "mqtt"
+        return "kafka" if self.kafka else "http"
+
+    @property
     def function(self) -> str:
         """The value of the `function` column in the mapping's rows."""
         return f"mapping.{self.name}"

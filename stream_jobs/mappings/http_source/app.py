@@ -25,7 +25,7 @@ from edgewater.errors import quote_value
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
 from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.source import Role
 
 from .access import HttpAccess
 from .bodies import RequestBody

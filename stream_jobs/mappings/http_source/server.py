@@ -8,6 +8,7 @@ does not complete the head of its next request within IDLE_S.
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import ssl
 import threading
@@ -24,6 +25,8 @@ from .app import HttpApp, Receive, Response
 from .relay import ConnectionRelay
 
 __all__ = ["HttpServer"]
+
+_log = logging.getLogger(__name__)
 
 KEPT_CONNECTIONS_MAX = 256
 CONNECTIONS_MAX = 512
@@ -81,6 +84,9 @@ class _TimedProtocol(H11Protocol):
 class HttpServer:
     """Serves `app` from `start()` until `stop()`. `failure` is set if the thread has ended with an error."""
 
+    is_starting = False
+    """The port is open from the beginning, so a reload need not wait for the thread."""
+
     def __init__(self, app: HttpApp, host: str, port: int, tls: ssl.SSLContext | None, relay: ConnectionRelay) -> None:
         """Open the port. Raise StopError if that fails."""
         self._app = app
@@ -122,7 +128,10 @@ class HttpServer:
         self.failure: BaseException | None = None
 
     def start(self) -> None:
-        self._thread.start()
+        """Start the thread, unless that was done before."""
+        if self._thread.ident is None:
+            self._thread.start()
+            _log.info("accepting HTTP requests at %s", self.url)
 
     def call_soon(self, function: Callable[..., None], *arguments: Any) -> None:
         """Call a function in the server's thread."""

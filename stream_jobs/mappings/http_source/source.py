@@ -9,26 +9,25 @@ Limits: a mapping's turn ends after about TURN_BYTES or TURN_S, so that a large 
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import logging
+import math
 import operator
+import select
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from edgewater.errors import DecodeError, SettingsError
 from edgewater.install_advice import advise_install
 from edgewater.limits import KIB
-from edgewater.status.ingest import HttpPortEntry, MappingEntry
-from edgewater.system.clock import Clock
+from edgewater.status.ingest import MappingEntry, MappingStatus
 from stream_jobs.mappings.decoding.decode import DecodedItem
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.formats.line_protocol import split_lines
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.source import MappingSource, Role, SourceContext, SourceInput, SourceThread, Turn
 from stream_jobs.mappings.writing.append_queue import EncodedRecord
-from stream_jobs.mappings.writing.collector import BatchCollector
-from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 
 from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp
@@ -54,35 +53,21 @@ _REASONS_MAX = 5
 """The number of bad lines that a response names."""
 
 
-class HttpSource:
-    """The HTTP port of all mappings that have a token. Only the main loop calls its methods."""
+class HttpSource(MappingSource):
+    """The HTTP port of all mappings that have a token. It closes when the last of them is removed."""
 
-    def __init__(
-        self,
-        mappings: Sequence[Mapping],
-        settings: MappingSettings,
-        clock: Clock,
-        alert: Callable[[str], None],
-        collector: BatchCollector,
-        log_writer: MappingLogWriter,
-    ) -> None:
-        """Open the port. Call `set_handlers()` next.
-
-        Raise SettingsError if the settings are invalid, and StopError if the port is in use.
-        """
+    def __init__(self, context: SourceContext, mappings: Sequence[Mapping]) -> None:
+        """Open the port. Raise SettingsError if the settings are invalid, and StopError if the port is in use."""
         if importlib.util.find_spec("uvicorn") is None:
             raise SettingsError(f"a mapping with http_token needs uvicorn: {advise_install('console')}")
         from .server import HttpServer
 
-        self.handlers: dict[str, MappingMessageHandler] = {}
+        super().__init__(context)
+        settings, clock, log_writer = context.settings, context.clock, context.log_writer
         self._replaced: dict[MappingMessageHandler, float] = {}
         """The handlers of edited and removed mappings, with the time by which all their requests have arrived."""
-        self._clock = clock
-        self._flush_interval_s = settings.flush_interval_s
-        self._collector = collector
-        self._log_writer = log_writer
 
-        self._counters = RequestCounters(clock, alert)
+        self._counters = RequestCounters(clock, context.alert)
         self.queue = WriteQueue(
             [mapping.name for mapping in mappings],
             settings.in_flight_bytes_max + settings.http_body_bytes_max,
@@ -96,6 +81,7 @@ class HttpSource:
         self._app = HttpApp(settings, self._access, self.queue, self._counters)
         relay = ConnectionRelay(settings.http_relay_host, self._access)
         self.server = HttpServer(self._app, settings.http_host, settings.http_port, self._access.tls, relay)
+        self.relay_address = self.server.relay_address
 
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))
         self._remaining_lines: dict[Write, Iterator[NumberedLine]] = {}
@@ -104,38 +90,37 @@ class HttpSource:
         self._flushed: list[Write] = []
         self._flushed_at_s = 0.0
 
-    def set_mappings(self, mappings: Sequence[Mapping]) -> None:
-        """Admit the requests of these mappings only. Call `set_handlers()` next.
-
-        Raise SettingsError, and keep the earlier mappings, if a token is invalid.
-        """
+    def prepare(self, mappings: Sequence[Mapping]) -> None:
         for mapping in mappings:
             self.queue.add_mapping(mapping.name)
         self._access.set_mappings(mappings)
 
-    def set_handlers(self, handlers: Sequence[MappingMessageHandler]) -> None:
+    def set_handlers(self, handlers: dict[str, MappingMessageHandler], earlier_names: dict[str, str]) -> None:
         """Decode new requests with these handlers. A request that has begun keeps the version that admitted it."""
-        arrived_by_s = self._clock.monotonic_s() + BODY_TIMEOUT_S + _REPLACED_MARGIN_S
+        arrived_by_s = self._context.clock.monotonic_s() + BODY_TIMEOUT_S + _REPLACED_MARGIN_S
         for handler in self.handlers.values():
-            if handler not in handlers:
+            if handler not in handlers.values():
                 self._replaced[handler] = arrived_by_s
 
-        retries_by_counters = {id(handler.counts): self._retries[name] for name, handler in self.handlers.items()}
-        self.handlers = {handler.mapping.name: handler for handler in handlers}
-        for name, handler in self.handlers.items():  # A renamed mapping has the same counters, and the same senders.
-            self._retries[name] = retries_by_counters.get(id(handler.counts)) or RetryMemory(self._clock)
+        self.handlers = handlers
+        earlier_retries = self._retries.copy()
+        for name in handlers:  # A renamed mapping has the same senders.
+            self._retries[name] = earlier_retries.get(earlier_names.get(name, "")) or RetryMemory(self._context.clock)
 
     def set_roles(self, roles: dict[str, Role]) -> None:
-        """Accept writes only for the mappings that this service owns."""
         self._app.roles = {name: roles[name] for name in self.handlers}
 
-    def get_tokens(self, mapping: Mapping) -> list[str]:
-        return self._access.get_tokens(mapping)
+    def is_draining(self) -> bool:
+        return not self.handlers
 
-    @property
-    def is_drained(self) -> bool:
-        """True if every admitted write is durable."""
-        return not (self.queue.has_admitted or self._unflushed or self._flushed)
+    def list_threads(self) -> Sequence[SourceThread]:
+        return [self.server]
+
+    def describe_input(self, mapping: Mapping) -> SourceInput:
+        return SourceInput(tokens=self._access.get_tokens(mapping))
+
+    def set_relay(self, owner: tuple[str, int] | None, partner_hosts: frozenset[str]) -> None:
+        self.server.relay.set_route(owner, partner_hosts)
 
     def _get_handler(self, write: Write) -> MappingMessageHandler:
         handler = self.handlers.get(write.mapping)
@@ -143,7 +128,19 @@ class HttpSource:
             return handler
         return next(handler for handler in self._replaced if handler.mapping is write.version)
 
-    def tick(self, now_s: float) -> None:
+    def tick(self, now_s: float, drain_deadline_s: float) -> None:
+        self.server.start()
+        self._reload_tokens(now_s)
+        if self.handlers:
+            return
+
+        # The queue is closed one tick before the port, so that no write is admitted in between.
+        is_drained = not (self.queue.has_admitted or self._unflushed or self._flushed)
+        if self.queue.is_closed and (is_drained or now_s >= drain_deadline_s):
+            self.close()
+        self.stop()
+
+    def _reload_tokens(self, now_s: float) -> None:
         """Reload the tokens and forget old attempts, if that is due."""
         if now_s < self._reload_at_s:
             return
@@ -164,11 +161,20 @@ class HttpSource:
         """Return the reasons why mappings refuse all requests."""
         return [*self._access.problems.values(), *filter(None, [self.server.relay.problem])]
 
-    def lacks_token(self, name: str) -> bool:
-        """Return True while the mapping refuses all requests because its token file is not valid."""
-        return name in self._access.problems
+    def is_steady(self) -> bool:
+        return False
 
-    def decode_turn(self, name: str) -> None:
+    def register(self, poll: select.poll, now_s: float) -> bool:  # noqa: ARG002 - its own thread has the sockets
+        return (self.queue.has_admitted and self._context.has_capacity()) or now_s >= self.get_flush_due_s()
+
+    def list_turns(self) -> list[Turn]:
+        return [functools.partial(self._serve_turn, name) for name in self.queue.admitted]
+
+    def _serve_turn(self, name: str, _events: dict[int, int]) -> None:
+        if self._context.has_capacity():
+            self._decode_admitted(name)
+
+    def _decode_admitted(self, name: str) -> None:
         """Decode the next part of a mapping's admitted writes, and queue their rows and dead letters."""
         while self.queue.succeeded:
             succeeded = self.queue.succeeded.popleft()
@@ -176,7 +182,7 @@ class HttpSource:
 
         admitted = self.queue.admitted[name]
         budget = TURN_BYTES
-        deadline_s = self._clock.monotonic_s() + TURN_S
+        deadline_s = self._context.clock.monotonic_s() + TURN_S
         while admitted and budget > 0:
             write = admitted[0]
             handler = self._get_handler(write)
@@ -188,7 +194,7 @@ class HttpSource:
                 self._complete(handler, admitted.popleft())
 
             self.queue.note_progress()
-            if self._clock.monotonic_s() > deadline_s:
+            if self._context.clock.monotonic_s() > deadline_s:
                 return
 
     def _start_write(self, handler: MappingMessageHandler, write: Write) -> int:
@@ -292,9 +298,9 @@ class HttpSource:
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
         write.has_times_of_receipt |= any(map(_has_time_of_receipt, items))
-        self._collector.add_all(handler.mapping, items, write.pending)
+        self._context.collector.add_all(handler.mapping, items, write.pending)
         for end in handler.end_values(write.topic, write.body, items, write.received_us):
-            self._collector.add(handler.mapping, end, write.pending)
+            self._context.collector.add(handler.mapping, end, write.pending)
 
     def _reject(
         self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str, count: int = 1
@@ -305,22 +311,23 @@ class HttpSource:
     def _keep(self, write: Write, dead_letter: bytes | None) -> None:
         if dead_letter is not None:
             write.pending.left += 1
-            self._log_writer.put(EncodedRecord("", write.topic, dead_letter, write.pending))
+            self._context.log_writer.put(EncodedRecord("", write.topic, dead_letter, write.pending))
 
-    def is_flush_due(self, now_s: float) -> bool:
+    def get_flush_due_s(self) -> float:
         if not self._unflushed:
-            return False
+            return math.inf
         is_flush_in_flight = bool(self._flushed)
-        return not is_flush_in_flight or now_s >= self._flushed_at_s + self._flush_interval_s
+        return self._flushed_at_s + self._context.settings.flush_interval_s if is_flush_in_flight else -math.inf
 
     def on_flush(self, now_s: float) -> None:
-        """Record that all rows were flushed, which an MQTT session may have caused."""
         self._flushed += self._unflushed
         self._unflushed = []
         self._flushed_at_s = now_s
 
+    def on_durable(self) -> None:
+        self.queue.note_progress()
+
     def acknowledge(self) -> None:
-        """Let the clients whose rows are durable have their answers."""
         for write in self._flushed:  # An attempt comes before its retries.
             if write.pending.left <= 0 and all(attempt.is_durable for attempt in write.awaited):
                 write.is_durable = True
@@ -335,26 +342,37 @@ class HttpSource:
         for handler in self._replaced:
             handler.report_late_activity()
 
-    def get_status(self) -> HttpPortEntry:
-        """Return the port's entry for the status file, with the requests that have selected no mapping."""
-        return {
+    def stop(self) -> None:
+        self.queue.is_closed = True
+
+    def decode_accepted(self) -> bool:
+        if not self.queue.has_admitted:
+            return False
+        for name in self.queue.admitted:
+            self._decode_admitted(name)
+        return True
+
+    def close(self) -> None:
+        self.server.stop()
+        self.is_closed = True
+
+    def add_to_status(self, status: MappingStatus) -> None:
+        status.http = {
             "url": self.server.url,
             "buffered_bytes": self.queue.buffered_bytes,
             "refused": self._counters.refusals[""],
             "last_refusal": self._counters.last_refusals.get("", ""),
         }
 
-    def get_mapping_status(self, name: str) -> MappingEntry:
-        """Return a mapping's entry for the status file."""
-        handler = self.handlers[name]
+    def add_to_entry(self, entry: MappingEntry) -> None:
+        name = entry["mapping"]
         writes = [*self.queue.admitted[name].copy(), *self._unflushed, *self._flushed]
-        return handler.counts.to_entry(name) | {
-            "topic": handler.mapping.topic,
-            "http": self.server.url,
-            "unacknowledged": sum(write.mapping == name for write in writes),
-            "refused": self._counters.refusals[name],
-            "last_refusal": self._counters.last_refusals.get(name, ""),
-        }
+        entry["http"] = self.server.url
+        entry["unacknowledged"] = sum(write.mapping == name for write in writes)
+        entry["refused"] = self._counters.refusals[name]
+        entry["last_refusal"] = self._counters.last_refusals.get(name, "")
+        if name in self._access.problems:
+            entry["outage"] = "its token file is not valid"
 
 
 def _note_rejection(write: Write, reason: str, count: int = 1) -> None:

@@ -1,446 +1,108 @@
-"""Run a mapping (a set of rules that turns third-party messages into rows) on a Kafka topic, in its own thread.
-
-Records are processed in chunks, each from one partition of the topic. Every batch has a fixed overhead, so the rows of
-a chunk share batches, whichever devices they come from. In place of a device, these batches carry a made-up producer
-name for the topic's partition. If the topic does not exist, the mapping waits for it.
-
-Guarantees: each record becomes rows exactly once, even if the process is killed at any time (see
-`checkpoints.py`). An undecodable record may become two dead letters. Offsets are committed once the rows are in
-the log. Rows are duplicated if the log, the mapping or its settings changed while a chunk was in flight, or if Kafka
-has lost the committed offsets. An edit that `set_handler()` passes takes effect between two chunks.
-
-Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is processed at a time. After `stop()`, the
-thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
-"""
+"""Run the mappings of Kafka topics, each with a reader that has its own thread and its own log writer."""
 
 from __future__ import annotations
 
-import contextlib
-import functools
-import logging
-import secrets
-import select
-import threading
-import time
-from collections.abc import Callable, Sequence
-
-from edgewater.errors import RetryError
-from edgewater.limits import MIB
-from edgewater.status.ingest import MappingEntry
-from edgewater.system.backoff import Backoff
-from edgewater.system.clock import Clock
-from edgewater.text.plurals import count_of
-from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
-from stream_jobs.kafka_client.access_check import AccessChecker
+from edgewater.status.ingest import MappingEntry, MappingStatus
+from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
-from stream_jobs.mappings.writing.collector import BatchCollector
+from stream_jobs.mappings.source import MappingSource, Role, SourceContext, SourceInput
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
-from stream_jobs.service_alerts import DataLoss
 
-from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbering, compute_chunk_digest
+from .reader import KafkaMapping
 
-__all__ = ["KafkaMapping"]
-
-_log = logging.getLogger(__name__)
-
-CHUNK_BYTES_MAX = 4 * MIB
-CHUNK_DEVICES = 250
-"""The maximum number of devices in a chunk of the earlier plan version, in which each device had its own batches."""
-UNIFORM_GROUP_SIZE = 250
-"""This many records are decoded at once if they have the same layout. The batches are the same as one by one."""
-_TIMESTAMP_MIN_MS = 946_684_800_000
-"""2000-01-01. An earlier record timestamp is treated as missing."""
-_RETRY_S = (0.5, 5.0)
-_READ_TIMEOUT_S = 0.2
-_PARTITIONS_INTERVAL_S = 10.0
-"""The time between checks for new partitions."""
-_MISSING_TOPIC_INTERVAL_S = 1.0
-"""The time between checks for a topic that does not exist yet."""
-_PROBE_INTERVAL_S = 5.0
-"""After this long without a record, the mapping checks that its cluster still answers."""
-_COMMIT_INTERVAL_S = 3600.0
-"""Offsets are recommitted this often, because Kafka expires those of a group that commits nothing for a week."""
+__all__ = ["KafkaSource"]
 
 
-class _UnfinishedError(Exception):
-    """`stop()` was called, and the log did not accept the pending appends in time."""
+class KafkaSource(MappingSource):
+    def __init__(self, context: SourceContext) -> None:
+        super().__init__(context)
+        self.readers: dict[str, KafkaMapping] = {}
+        self._leaving: list[KafkaMapping] = []
+        self._roles: dict[str, Role] = {}
 
+    def _list_open_readers(self) -> list[KafkaMapping]:
+        return [*self.readers.values(), *self._leaving]
 
-class KafkaMapping:
-    """Reads the topic from `start()` to `close()`. `failure` holds the exception if the thread has crashed."""
+    def _create_reader(self, handler: MappingMessageHandler) -> KafkaMapping:
+        return KafkaMapping(handler, self._context.settings, self._context.clock, self._context.alert)
 
-    def __init__(
-        self, handler: MappingMessageHandler, settings: MappingSettings, clock: Clock, alarm: Callable[[str], None]
-    ) -> None:
-        self._handler = self.latest_handler = handler
-        self.mapping = handler.mapping
-        self.counts = handler.counts
-        self.state = "connecting"
-        self.waiting_for = ""
-        self.unacknowledged = 0
-        self.durable_batches = self.durable_rows = 0
-        self.failure: BaseException | None = None
+    def set_handlers(self, handlers: dict[str, MappingMessageHandler], earlier_names: dict[str, str]) -> None:
+        running = self.readers
+        self.handlers = handlers
+        self.readers = {}
+        for name, handler in handlers.items():
+            reader = running.get(earlier_names.get(name, ""))
+            if reader is not None and reader.can_continue_with(handler.mapping):
+                del running[earlier_names[name]]
+                reader.set_handler(handler)
+            else:
+                reader = self._create_reader(handler)
+            self.readers[name] = reader
 
-        self._settings = settings
-        self._clock = clock
-        self._alarm = alarm
-        self._source = self.mapping.source or settings.log_connection
-        self._numbers = SingleSessionNumbering(lambda: secrets.randbits(32))
-        self.log_writer = MappingLogWriter(settings, self._numbers, clock, self._count_durable, alarm)
+        for reader in running.values():
+            reader.stop()
+            self._leaving.append(reader)
 
-        self._stopping = threading.Event()
-        self._stop_at_s = 0.0
-        self._thread = threading.Thread(target=self._run, name=f"mapping-{self.mapping.name}", daemon=True)
+    def set_roles(self, roles: dict[str, Role]) -> None:
+        self._roles = roles
+        for name, reader in self.readers.items():
+            if not reader.is_started:
+                reader.state = "standby" if roles[name] is Role.STANDBY else "connecting"
+            elif roles[name] is not Role.OWNER:
+                reader.stop()
+                self._leaving.append(reader)
+                self.readers[name] = self._create_reader(self.handlers[name])
 
-        self._positions: dict[int, int] = {}
-        """For each partition, the offset below which all rows are in the log."""
-        self._uncommitted: set[int] = set()
-        """The partitions whose position has not been committed yet."""
-        self._committed_at_s = 0.0
-        self._is_cluster_answering = True
-        self._probe_at_s = 0.0
+    def is_draining(self) -> bool:
+        return bool(self._leaving)
 
-    @property
-    def ready(self) -> bool:
-        """True if the mapping is reading, or only waiting for its topic to be created."""
-        return self.state in ("connected", "waiting")
+    def list_threads(self) -> list[KafkaMapping]:
+        return list(self.readers.values())
 
-    @property
-    def is_running(self) -> bool:
-        return self._thread.is_alive()
+    def tick(self, now_s: float, drain_deadline_s: float) -> None:  # noqa: ARG002 - a reader has its own deadline
+        for reader in [reader for reader in self._leaving if not reader.is_running]:
+            reader.close()
+            reader.log_writer.add_totals(self._context.closed_totals)
+            self._leaving.remove(reader)
 
-    def set_handler(self, handler: MappingMessageHandler) -> None:
-        """Continue with an edited or renamed mapping of the same topic, once no chunk is in flight."""
-        self.latest_handler = handler
-
-    def start(self) -> None:
-        self._thread.start()
+        # A new reader may have the consumer group of one that is still committing its offsets.
+        leaving_names = {reader.mapping.name for reader in self._leaving}
+        for name, reader in self.readers.items():
+            if not reader.is_started and name not in leaving_names and self._roles[name] is Role.OWNER:
+                reader.start()
 
     def stop(self) -> None:
-        """Ask the thread to stop, without waiting for it."""
-        if not self._stopping.is_set():
-            self._stop_at_s = time.monotonic() + self._settings.stop_timeout_s
-            self._stopping.set()
+        for reader in self._list_open_readers():
+            reader.stop()
 
     def close(self) -> None:
-        """Stop the thread and wait for it."""
-        self.stop()
-        if self._thread.ident is not None:
-            self._thread.join()
-        self.log_writer.close()
-
-    def _run(self) -> None:
-        backoff = Backoff(*_RETRY_S)
-        try:
-            while not self._stopping.is_set():
-                try:
-                    self._consume(backoff)
-                except RetryError as error:
-                    if self.state != "disconnected":
-                        _log.warning("mapping %s: %s", self.mapping.name, error)
-                    self.state = "disconnected"
-                    self._stopping.wait(backoff.next_s())
-            self._close_session()
-        except _UnfinishedError:
-            _log.info("mapping %s: stopped with a chunk in flight; the next start will resume it", self.mapping.name)
-        except BaseException as error:  # noqa: BLE001 - the main thread reraises it
-            self.failure = error
-        finally:
-            self.state = "stopped"
-
-    # Reading
-
-    def _consume(self, backoff: Backoff) -> None:
-        """Connect and process records until `stop()` is called."""
-        group = self.mapping.consumer_name
-        if self._source.has_security_settings:
-            # To the reader, a topic that it may not read looks like one that does not exist yet. Only a refusal
-            # counts here, because the reader reports an outage itself.
-            with contextlib.suppress(RetryError), contextlib.closing(AccessChecker(self._source)) as checker:
-                checker.check_source(self.mapping.kafka, group)
-
-        reader = self._open_reader(group)
-        try:
-            self._run_writer_until(lambda: self.log_writer.ready)
-            if not self._numbers.epoch:
-                self._numbers.start_session(self._clock.time_us())
-            self._handler.on_connect()
-            self._positions.clear()
-            self._uncommitted.clear()
-            self._is_cluster_answering = True
-
-            discover_at_s = 0.0
-            while not self._stopping.is_set():
-                started_s = time.monotonic()
-                if started_s >= discover_at_s:
-                    if self._discover_partitions(reader):
-                        discover_at_s = started_s + _PARTITIONS_INTERVAL_S
-                    else:
-                        discover_at_s = started_s + _MISSING_TOPIC_INTERVAL_S
-                    backoff.reset()
-
-                if self.latest_handler is not self._handler:
-                    reader = self._switch_handler(reader, self.latest_handler)
-                if not self._positions:
-                    self._stopping.wait(_READ_TIMEOUT_S)
-                    continue
-
-                fetched = reader.read(_READ_TIMEOUT_S)
-                self._check_cluster(reader, has_fetched=bool(fetched))
-                for partition, records in fetched.items():
-                    self._process_records(reader, partition, records)
-                if not fetched:
-                    self._commit_positions(reader)
-                elif not reader.is_behind:
-                    # Let more records accumulate, so that their rows share a batch.
-                    self._stopping.wait(started_s + self._settings.flush_interval_s - time.monotonic())
-
-            self._commit_positions(reader)
-        finally:
+        for reader in self._list_open_readers():
             reader.close()
 
-    def _open_reader(self, group: str) -> TopicReader:
-        return TopicReader(
-            self._source,
-            self.mapping.kafka,
-            group,
-            client_id=f"edgewater-{self._settings.name}",
-            timeout_s=self._settings.log_timeout_s,
-        )
+    def is_ready(self, name: str) -> bool:
+        return self.readers[name].ready and self.readers[name].log_writer.ready
 
-    def _switch_handler(self, reader: TopicReader, handler: MappingMessageHandler) -> TopicReader:
-        """Use `handler` for all further records, and return the reader for its consumer group."""
-        # This replaces the last chunk's plan, which only the earlier version could resume.
-        self._commit_positions(reader)
-        if handler.mapping.name != self.mapping.name:
-            successor = self._open_successor(handler.mapping.consumer_name)
-            reader.close()
-            reader = successor
-        self._handler = handler
-        self.mapping = handler.mapping
-        return reader
+    def list_log_writers(self) -> list[MappingLogWriter]:
+        return [reader.log_writer for reader in self._list_open_readers() if reader.is_started]
 
-    def _open_successor(self, group: str) -> TopicReader:
-        """Return a reader that continues at the current positions in the consumer group of a renamed mapping."""
-        reader = self._open_reader(group)
-        try:
-            if self._positions:
-                reader.assign(self._positions)
-                reader.commit({partition: SourceOffset(offset) for partition, offset in self._positions.items()})
-        except BaseException:
-            reader.close()
-            raise
-        return reader
-
-    def _discover_partitions(self, reader: TopicReader) -> bool:
-        """Start reading any new partitions. Return False if the topic does not exist."""
-        partitions = reader.partitions()
-        if not partitions:
-            if not self.waiting_for:
-                self.waiting_for = f"the Kafka topic {self.mapping.kafka} at {self._source.bootstrap_servers}"
-                _log.warning("mapping %s waits for %s, which does not exist yet", self.mapping.name, self.waiting_for)
-            self.state = "waiting"
-            return False
-
-        new_partitions = partitions - self._positions.keys()
-        for partition in sorted(new_partitions):
-            self._positions[partition] = self._recover_position(reader, partition)
-        if new_partitions:
-            reader.assign(self._positions)
-        self.waiting_for = ""
-        if self._is_cluster_answering:
-            self.state = "connected"
-        return True
-
-    def _check_cluster(self, reader: TopicReader, *, has_fetched: bool) -> None:
-        """Update `state`. To the reader, a cluster that has gone away looks like a topic without new records."""
-        if not has_fetched and time.monotonic() < self._probe_at_s:
-            return
-
-        try:
-            if not has_fetched:
-                reader.offset_range(min(self._positions))
-        except RetryError as error:
-            # The reader is kept: it reconnects by itself, and a new one would need every partition to be online.
-            if self._is_cluster_answering:
-                _log.warning("mapping %s: %s", self.mapping.name, error)
-            self._is_cluster_answering = False
+    def add_to_entry(self, entry: MappingEntry) -> None:
+        reader = self.readers[entry["mapping"]]
+        entry["kafka"] = reader.mapping.kafka
+        entry["state"] = reader.state
+        entry["unacknowledged"] = reader.unacknowledged
+        if entry["state"] == "disconnected":
+            entry["outage"] = "its Kafka cluster does not answer"
+        elif entry["state"] == "waiting":
+            entry["outage"] = "its Kafka topic does not exist"
+        elif self.is_ready(entry["mapping"]):
+            entry["outage"] = ""  # It does not need the shared writer.
         else:
-            self._is_cluster_answering = True
+            entry["outage"] = "it is not connected to the log or to its Kafka cluster"
 
-        self.state = "connected" if self._is_cluster_answering else "disconnected"
-        self._probe_at_s = time.monotonic() + _PROBE_INTERVAL_S
+    def add_to_status(self, status: MappingStatus) -> None:
+        status.waiting_for = ", ".join(reader.waiting_for for reader in self._list_open_readers() if reader.waiting_for)
 
-    def _recover_position(self, reader: TopicReader, partition: int) -> int:
-        """Finish the chunk that an earlier process had in flight, if any, and return the offset to continue from."""
-        first, end = reader.offset_range(partition)
-        committed = reader.committed(partition)
-        if committed is None:
-            return first  # The mapping has never read this partition.
-
-        plan = ChunkPlan.from_metadata(committed.note)
-        position = committed.offset if plan is None else plan.end
-        if position > end:
-            self._alarm(
-                f"{self._describe_partition(partition)} ends at {end} and had {count_of(position, 'record')}: "
-                "reading it from the start"
-            )
-            return first
-
-        if committed.offset < first:
-            text = (
-                f"{self._describe_partition(partition)} has lost its records from {committed.offset} to "
-                f"{first - 1} before all were read; increase retention.ms"
-            )
-            self._alarm(DataLoss(text, "mapped Kafka topic"))
-        elif plan is not None:
-            self._process_records(reader, partition, reader.read_range(partition, committed.offset, plan.end), plan)
-        return max(position, first)
-
-    def _describe_partition(self, partition: int) -> str:
-        return f"mapping {self.mapping.name}: {self.mapping.kafka}/{partition}"
-
-    def _commit_positions(self, reader: TopicReader) -> None:
-        """Commit the positions that have not already been committed along with a plan."""
-        now_s = time.monotonic()
-        if now_s - self._committed_at_s > _COMMIT_INTERVAL_S:
-            self._uncommitted.update(self._positions)
-        if self._uncommitted:
-            reader.commit({partition: SourceOffset(self._positions[partition]) for partition in self._uncommitted})
-            self._uncommitted.clear()
-            self._committed_at_s = now_s
-
-    # Chunks
-
-    def _process_records(
-        self, reader: TopicReader, partition: int, records: Sequence[TopicRecord], plan: ChunkPlan | None = None
-    ) -> None:
-        """Append the rows of these records, chunk by chunk. `plan` is an earlier process's plan for them."""
-        while records:
-            time_us = self._clock.time_us() if plan is None else plan.time_us
-            by_device = plan is not None and plan.version == VERSION_BATCH_PER_DEVICE
-            session = "" if by_device else f"mapping.{self.mapping.name}.{partition}"
-            record_count, batches, dead_letters = self._decode_chunk(records, time_us, session)
-            end = records[record_count - 1].offset + 1
-
-            chunk_digest = compute_chunk_digest(self.log_writer.log_id, batches)
-            resumed = plan is not None and plan.digest == chunk_digest
-            if plan is not None and resumed:
-                plan.resume(self._numbers, batches)
-            else:
-                new_plan = ChunkPlan.for_batches(end, time_us, chunk_digest, self._numbers, batches)
-                self._commit_plan(reader, partition, records[0].offset, new_plan)
-
-            self.unacknowledged = record_count
-            self._append([*batches, *dead_letters])
-            self.unacknowledged = 0
-            self._positions[partition] = end
-            self._uncommitted.add(partition)
-
-            if resumed or len(self._numbers) > self._settings.devices_max:
-                self._rotate_session()
-            records = records[record_count:]
-            plan = None
-
-    def _commit_plan(self, reader: TopicReader, partition: int, first_offset: int, plan: ChunkPlan) -> None:
-        """Commit the plan of a chunk, along with the positions that other partitions have reached."""
-        metadata = plan.to_metadata()
-        assert len(metadata) <= OFFSET_METADATA_BYTES_MAX, "a number for each stream"
-
-        self._uncommitted.discard(partition)
-        other_offsets = {other: SourceOffset(self._positions[other]) for other in self._uncommitted}
-        reader.commit({**other_offsets, partition: SourceOffset(first_offset, metadata)})
-        self._uncommitted.clear()
-
-    def _decode_chunk(
-        self, records: Sequence[TopicRecord], time_us: int, session: str
-    ) -> tuple[int, list[MappedBatch], list[EncodedRecord]]:
-        """Decode the next chunk, and return its number of records, its batches and its dead letters.
-
-        The same records always give the same result. All batches use the producer name `session`; if that is empty,
-        each device has its own batches.
-        """
-        session_of = (lambda _: session) if session else None
-        collector = BatchCollector(self._settings.batch_rows_max, session_of)
-        dead_letters = []
-        record_count = 0
-        devices: set[str] = set()
-        topic_of = functools.cache(self.mapping.topic_for_key)
-        add_alike = functools.partial(collector.add_uniform, self.mapping, session, bytes_max=CHUNK_BYTES_MAX)
-
-        for first in range(0, len(records), UNIFORM_GROUP_SIZE):
-            group = records[first : first + UNIFORM_GROUP_SIZE]
-            topics = [topic_of(record.key) for record in group]
-            payloads = [record.value or b"" for record in group]
-            received_us = [
-                ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
-            ]
-
-            added = self._handler.handle_uniform(topics, payloads, received_us, add_alike) if session else 0
-            record_count += added
-            for topic, payload, at_us in zip(topics[added:], payloads[added:], received_us[added:], strict=True):
-                if (not session and len(devices) >= CHUNK_DEVICES) or collector.bytes >= CHUNK_BYTES_MAX:
-                    break
-                record_count += 1
-                if session and (array := self._handler.handle_array(topic, payload, at_us)) is not None:
-                    collector.add_uniform(self.mapping, session, array)
-                    continue
-                items, letters = self._handler.handle(topic, payload, at_us)
-                if letters:
-                    dead_letters += [EncodedRecord("", topic, letter, None) for letter in letters]
-                for item in items:
-                    collector.add(self.mapping, item, PendingMessage(0, 0))
-                    devices.add(item.device)
-            if record_count < first + len(group):
-                break  # The chunk is full.
-
-        self._handler.report_activity()
-        return record_count, collector.take_batches(everything=True), dead_letters
-
-    # The log
-
-    def _append(self, entries: Sequence[LogEntry]) -> None:
-        """Append the entries and wait until they are durable."""
-        for entry in entries:
-            self.log_writer.put(entry)
-        self._run_writer_until(lambda: not self.log_writer.pending_count)
-
-    def _run_writer_until(self, done: Callable[[], bool]) -> None:
-        """Drive the log writer until `done()` is true. Raise _UnfinishedError if the mapping is stopped before that."""
-        writer = self.log_writer
-        while True:
-            writer.tick(self._clock.monotonic_s())
-            writer.send()
-            writer.process_results()
-            if done():
-                return
-            if self._stopping.is_set() and (not writer.ready or time.monotonic() >= self._stop_at_s):
-                raise _UnfinishedError
-            select.select([writer.fileno()], [], [], 0.1)
-
-    def _rotate_session(self) -> None:
-        self._close_session()
-        self._numbers.start_session(self._clock.time_us())
-
-    def _close_session(self) -> None:
-        """Append the close records of the current producer session."""
-        close_records = self._numbers.close_idle_sessions(everything=True)
-        self._append([EncodedRecord(device, "", value, None) for device, value in close_records])
-
-    def _count_durable(self, entry: LogEntry) -> None:
-        if isinstance(entry, MappedBatch):
-            self.durable_batches += 1
-            self.durable_rows += entry.rows
-
-    def status(self) -> MappingEntry:
-        """Return this mapping's entry for the status file."""
-        mapping = self.latest_handler.mapping
-        return self.counts.to_entry(mapping.name) | {
-            "topic": mapping.topic,
-            "kafka": mapping.kafka,
-            "state": self.state,
-            "unacknowledged": self.unacknowledged,
-        }
+    def describe_input(self, mapping: Mapping) -> SourceInput:
+        if mapping.source is None:
+            return SourceInput()
+        return SourceInput(brokers=[address.strip() for address in mapping.source.bootstrap_servers.split(",")])

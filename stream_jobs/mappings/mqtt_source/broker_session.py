@@ -10,8 +10,9 @@ from edgewater.system.crash_points import crash_point
 from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.stack_journal import JournalAccess, is_same_broker
-from stream_jobs.mappings.standby.roles import Role
+from stream_jobs.mappings.subscription_record import SubscriptionFile, SubscriptionRecord
 from stream_jobs.mappings.vendors.victron import KeepAliveSchedule
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
@@ -19,7 +20,6 @@ from stream_jobs.service_alerts import DataLoss
 
 from .flush_schedule import FlushSchedule
 from .pubacks import PubackQueue
-from .subscription_record import SubscriptionFile, SubscriptionRecord
 
 __all__ = ["BrokerSession"]
 

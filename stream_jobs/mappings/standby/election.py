@@ -15,7 +15,7 @@ from collections.abc import Mapping
 import msgspec
 
 from stream_jobs.failover import LinkReport, select_able_members
-from stream_jobs.mappings.mqtt_source.subscription_record import SubscriptionRecord
+from stream_jobs.mappings.subscription_record import SubscriptionRecord
 
 __all__ = ["Claim", "Election", "Offer", "elect_owners"]
 

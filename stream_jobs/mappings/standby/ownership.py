@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
@@ -20,13 +19,13 @@ from edgewater.status.notices import Notice
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
+from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.sources import MappingSources
-from stream_jobs.mappings.standby.roles import Role
 
-from .conflicts import ReconnectWatch, describe_namesakes
+from .conflicts import describe_namesakes
 from .election import Claim, Election, Offer
 from .group import MappingGroup
-from .links import SERVICE_LINKS, MappingLinks, name_broker_link
+from .links import SERVICE_LINKS, MappingLinks
 from .source_ids import compute_source_ids, read_network_id
 
 __all__ = ["MappingOwnership"]
@@ -40,11 +39,10 @@ class MappingOwnership:
     def __init__(self, settings: MappingSettings, sources: MappingSources) -> None:
         self._settings = settings
         self._sources = sources
-        self._links = MappingLinks(settings)
+        self._links = MappingLinks()
         self._watchdog = LinkWatchdog(self._links.measure_failures)
         self._group = MappingGroup(settings, self._watchdog)
         self._network_id = read_network_id()
-        self._reconnects = ReconnectWatch(settings.name)
         self._partners: dict[str, Offer] = {}
         self._partner_file = Path(settings.run_dir, f"{settings.name}.had-partner") if settings.run_dir else None
         self.has_had_partner = self._partner_file is not None and os.path.exists(self._partner_file)
@@ -59,12 +57,13 @@ class MappingOwnership:
     def tick(self, *, is_log_ready: bool) -> None:
         """Follow the group, and start or stop the sources whose role has changed."""
         sources = self._sources
-        has_partner = bool(self._partners) or any(session.role is Role.STANDBY for session in sources.sessions)
-        self._links.tick(sources.sessions, has_partner=has_partner, is_log_ready=is_log_ready)
+        failing_links = set[str]()
+        for source in sources:
+            failing_links |= source.check_links(has_partner=bool(self._partners))
+        self._links.tick(failing_links, is_log_ready=is_log_ready)
         if self._partners and not self._group.is_confirmed:
             # Otherwise an outage for all would make the owner yield to whichever service recovers first.
             self._links.restart_timers()
-        self._reconnects.tick(sources.sessions, time.monotonic())
         if not is_log_ready and not self.has_had_partner:
             # Nobody can be asked. A service with a name of its own may be a new standby, so it has to wait.
             self._assumes_no_partner = self._settings.name == NAME_DEFAULT
@@ -89,7 +88,6 @@ class MappingOwnership:
 
     def close(self) -> None:
         """Hand over. Call this after the sources are closed."""
-        self._links.close()
         self._group.close()
 
     def _remember_partner(self) -> None:
@@ -102,31 +100,24 @@ class MappingOwnership:
                 _log.warning("%s; if this service restarts without the log, it may take its partner's sessions", error)
 
     def _make_claim(self, mapping: Mapping) -> Claim:
-        sessions = self._sources.sessions_by_mapping.get(mapping.name, [])
-        brokers = [session.connection.name for session in sessions]
-        if mapping.source is not None:
-            brokers = [address.strip() for address in mapping.source.bootstrap_servers.split(",")]
-
-        http = self._sources.http
-        tokens = http.get_tokens(mapping) if http else []
+        origin = self._sources.get_source(mapping.name).describe_input(mapping)
         source_ids = compute_source_ids(
-            mapping, brokers=brokers, tokens=tokens, site=self._settings.site, network_id=self._network_id
+            mapping, brokers=origin.brokers, tokens=origin.tokens, site=self._settings.site, network_id=self._network_id
         )
         return Claim(
             mapping.name,
             self._sources.former_names[mapping.name],
             is_http=bool(mapping.http_token),
-            links=(*SERVICE_LINKS, *map(name_broker_link, sessions)),
-            sessions={session.connection.name: session.shared_record for session in sessions},
-            brokers=tuple(sorted(brokers)),
+            links=(*SERVICE_LINKS, *origin.links),
+            sessions=origin.sessions,
+            brokers=tuple(sorted(origin.brokers)),
             source_ids=source_ids,
         )
 
     def _update_offer(self, claims: tuple[Claim, ...]) -> None:
         group = self._group
         owned = tuple(claim.name for claim in claims if self._find_owner(claim) == group.member)
-        http = self._sources.http
-        relay_address = http.server.relay_address if http else None
+        relay_address = next((source.relay_address for source in self._sources if source.relay_address), None)
         group.offer = Offer(self._settings.name, claims, owned, group.generation, relay_address=relay_address)
 
     def _find_owner(self, claim: Claim) -> str | None:
@@ -168,19 +159,15 @@ class MappingOwnership:
         records = owners_claim.sessions
         if len(records) == len(claim.sessions) == 1:  # The owner may have another address for the same broker.
             records = dict(zip(claim.sessions, records.values(), strict=True))
-
-        for session in self._sources.sessions_by_mapping.get(claim.name, []):
-            if (record := records.get(session.connection.name)) is not None:
-                session.follow_owner(record)
+        self._sources.get_source(claim.name).follow_owner(claim.name, records)
 
     def _route_http(self, claims: tuple[Claim, ...]) -> None:
-        if self._sources.http is None:
-            return
         owners = [self._get_owning_partner(claim) for claim in claims if claim.is_http]
         addresses = {owner.relay_address if owner else None for owner in owners}
         partner_hosts = frozenset(offer.relay_address[0] for offer in self._partners.values() if offer.relay_address)
         owner_address = addresses.pop() if len(addresses) == 1 else None
-        self._sources.http.server.relay.set_route(owner_address, partner_hosts)
+        for source in self._sources:
+            source.set_relay(owner_address, partner_hosts)
 
     def add_to_status(self, status: MappingStatus) -> None:
         """Add the roles of the mappings that other services have too, and what stands in the way of a takeover."""
@@ -201,7 +188,7 @@ class MappingOwnership:
 
     def _list_notices(self) -> list[Notice]:
         service = self._settings.name
-        notices = list(self._reconnects.list_warnings(time.monotonic()))
+        notices = []
         if self._group.problem:
             text = f"{service} can neither have nor be a standby: {self._group.problem}"
             notices.append(Notice(level="warning", kind="standby", name=service, text=text))

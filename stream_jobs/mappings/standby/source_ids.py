@@ -40,13 +40,7 @@ def compute_source_ids(
     mapping: Mapping, *, brokers: Collection[str], tokens: Collection[str], site: str, network_id: str
 ) -> tuple[str, ...]:
     """Return the ids of a mapping's source. `brokers` has the `host:port` of its MQTT brokers or of its own Kafka."""
-    if mapping.kafka:
-        kind = f"kafka {mapping.kafka}"
-    elif mapping.http_token:
-        kind = "http"
-    else:
-        kind = "mqtt"
-
+    kind = f"kafka {mapping.kafka}" if mapping.kafka else mapping.source_kind
     if mapping.kafka and mapping.source is None:
         places = ["the log"]  # All sites share it.
     elif site:

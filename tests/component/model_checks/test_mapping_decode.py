@@ -25,7 +25,7 @@ from stream_jobs.mappings.decoding.column_values import name_sibling
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.reading_collector import READINGS_MAX
 from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.kafka_source import source as kafka_source
+from stream_jobs.mappings.kafka_source import reader as kafka_reader
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing import batch_rows
@@ -145,8 +145,8 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
     device = "" if "device" in rule else 'device = "{1}"'
     (mapping,) = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "m"\nkafka = "s"\n{device}\n{rule}')
     generator, records, at_once = random.Random(seed), [], []
-    monkeypatch.setattr(kafka_source, "UNIFORM_GROUP_SIZE", 4)
-    monkeypatch.setattr(kafka_source, "CHUNK_BYTES_MAX", 30_000)
+    monkeypatch.setattr(kafka_reader, "UNIFORM_GROUP_SIZE", 4)
+    monkeypatch.setattr(kafka_reader, "CHUNK_BYTES_MAX", 30_000)
     monkeypatch.setattr(batch_rows, "_FULL_BYTES", generator.choice((700, 100_000)))
     usual = {} if device else {'"b"': ['"d1"', '"d 2"', '"d-2"']}
     for _ in range(60):
@@ -167,7 +167,7 @@ def test_fast_path_for_similar_records_gives_identical_batches_and_counts(rule, 
         intake = MappingMessageHandler(
             mapping, 65536, clock, sent.append, DeadLetterEncoder(clock, sent.append), heard.append
         )
-        with closing(kafka_source.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
+        with closing(kafka_reader.KafkaMapping(intake, MappingSettings(batch_rows_max=50), clock, print)) as reading:
             while left:
                 taken, batches, letters = reading._decode_chunk(left, 5, "session")
                 found.append((taken, [(one.stream, one.body, one.bytes) for one in batches], letters))

@@ -11,14 +11,19 @@ from unittest import mock
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.mappings.mqtt_source.source import MqttSource
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from tests.support.data.mapped_rows import list_rows
 
-__all__ = ["UnconnectedService", "open_service"]
+__all__ = ["UnconnectedService", "get_mqtt_source", "open_service"]
 
 _UNUSED_URL = "mqtt://127.0.0.1:1"
+
+
+def get_mqtt_source(service: MappingService) -> MqttSource:
+    return next(source for source in service._sources if isinstance(source, MqttSource))
 
 
 class UnconnectedService:
@@ -33,7 +38,7 @@ class UnconnectedService:
     def send(self, topic: str, payload: object, *, retained: bool = False) -> list[tuple[str, int, str, float | str]]:
         """Deliver a message ten seconds after the last one, and return its rows as (device, time, name, value)."""
         service = self.service
-        (session,) = service._sources.sessions
+        (session,) = get_mqtt_source(service).sessions
         data = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
         self.clock.advance(10)
         service._serve_turns({})
@@ -43,7 +48,7 @@ class UnconnectedService:
             mock.patch.object(service._collector, "add_array") as add_array,
             mock.patch.object(service._log_writer, "put") as put,
         ):
-            service._on_message(session, SessionMessage(topic, data, 0, 0, False, retained))
+            get_mqtt_source(service)._on_message(session, SessionMessage(topic, data, 0, 0, False, retained))
         session.report_activity()
 
         self.reasons += [decode_dead_letter(call.args[0].value).reason for call in put.call_args_list]

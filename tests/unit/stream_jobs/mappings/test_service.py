@@ -15,10 +15,12 @@ from edgewater.status.status_file import read_status
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.liveness.activity import DeviceActivity
-from stream_jobs.mappings.service import TURN_BYTES, MappingService
+from stream_jobs.mappings.mqtt_source.source import TURN_BYTES
+from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.packets import PacketBuffer
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection, SessionMessage
+from tests.support.fakes.mapping_service import get_mqtt_source
 
 
 @pytest.fixture
@@ -26,19 +28,19 @@ def service(tmp_path: Path) -> Iterator[MappingService]:
     """A service that is not connected and does not try to connect."""
     mappings = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "numbers"\npreset = "number"')
     made = MappingService(MappingSettings(run_dir=str(tmp_path), in_flight_bytes_max=1 << 20), mappings)
-    for session in made._sources.sessions:
+    for session in get_mqtt_source(made).sessions:
         session.connection._retry_at_s = float("inf")
     yield made
     made._log_writer.close()
 
 
 def test_rejected_subscription_raises_one_alert(service: MappingService, tmp_path: Path) -> None:
-    connection = service._sources.sessions[0].connection
+    connection = get_mqtt_source(service).sessions[0].connection
     connection._pending_subscribes[1] = ["sensors/#"]
     connection._on_subscribe(connection._client, None, 1, [SimpleNamespace(value=0x80)], None)  # type: ignore[list-item]
-    service._had_capacity_at_s = -1e9
+    get_mqtt_source(service)._had_capacity_at_s = -1e9
     for _ in range(2):
-        service._tick_mqtt(0.0)
+        get_mqtt_source(service).keep_connected(0.0, is_cut_off=False)
     service._write_status("running")
     found = read_status(tmp_path, "mapping")
     assert found is not None
@@ -53,7 +55,7 @@ def test_ticks_slow_down_only_while_everything_is_connected(service: MappingServ
     service._tick(0.0)
     assert service._tick_at_s == 0.1
 
-    service._sources.sessions[0].connection.state = "connected"
+    get_mqtt_source(service).sessions[0].connection.state = "connected"
     service._tick(0.1)
     assert service._tick_at_s == 0.5
 
@@ -72,24 +74,26 @@ def test_more_devices_than_devices_max_raise_one_alert(service: MappingService) 
 def test_service_reports_no_capacity_at_the_in_flight_limit(service: MappingService) -> None:
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     taken = 1
-    while service._on_message(
-        service._sources.sessions[0], SessionMessage("sensors/a/v", payload, taken, 1, False, False)
+    while get_mqtt_source(service)._on_message(
+        get_mqtt_source(service).sessions[0], SessionMessage("sensors/a/v", payload, taken, 1, False, False)
     ):
         taken += 1
         assert taken < 1000
     assert (1 << 20) <= service._collector.bytes < (1 << 20) + 100_000
     service._flush()
     assert service._collector.bytes == 0
-    assert len(service._sources.sessions[0].acknowledgements) == taken
+    assert len(get_mqtt_source(service).sessions[0].acknowledgements) == taken
 
 
 def test_turn_of_a_session_ends_after_a_large_message_although_there_is_capacity(service: MappingService) -> None:
     message = SessionMessage("sensors/a/v", b"1".ljust(TURN_BYTES), 1, 1, False, False)
-    assert not service._on_message(service._sources.sessions[0], message)
-    assert service._has_capacity
+    assert not get_mqtt_source(service)._on_message(get_mqtt_source(service).sessions[0], message)
+    assert service._context.has_capacity()
 
     service._serve_turns({})
-    assert service._on_message(service._sources.sessions[0], SessionMessage("sensors/a/v", b"1", 2, 1, False, False))
+    assert get_mqtt_source(service)._on_message(
+        get_mqtt_source(service).sessions[0], SessionMessage("sensors/a/v", b"1", 2, 1, False, False)
+    )
 
 
 def test_non_utf8_topic_is_escaped_and_retained_message_of_a_resumed_session_is_skipped() -> None:
@@ -125,9 +129,9 @@ def test_resumed_session_does_not_subscribe_again() -> None:
 
 
 def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingService) -> None:
-    session = service._sources.sessions[0]
+    session = get_mqtt_source(service).sessions[0]
     for number in range(1, 11):
-        service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
+        get_mqtt_source(service)._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
     assert service._collector.bytes > 1000
     service._flush()
     assert service._collector.bytes == 0
@@ -136,19 +140,19 @@ def test_memory_for_messages_and_rows_is_counted_and_released(service: MappingSe
 
 
 def test_ignored_message_is_acknowledged_at_once_but_a_dead_letter_waits(service: MappingService) -> None:
-    session = service._sources.sessions[0]
-    service._on_message(session, SessionMessage("sensors/a/v", b"null", 1, 1, False, False))
+    session = get_mqtt_source(service).sessions[0]
+    get_mqtt_source(service)._on_message(session, SessionMessage("sensors/a/v", b"null", 1, 1, False, False))
     assert list(session.acknowledgements.take_ready()) == [1]
-    service._on_message(session, SessionMessage("sensors/a/v", b"{", 2, 1, False, False))
+    get_mqtt_source(service)._on_message(session, SessionMessage("sensors/a/v", b"{", 2, 1, False, False))
     assert list(session.acknowledgements.take_ready()) == []
     assert (session.counts.ignored, session.counts.dead_letters, service._log_writer.pending_count) == (1, 1, 1)
 
 
 def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) -> None:
-    session = service._sources.sessions[0]
+    session = get_mqtt_source(service).sessions[0]
     session.handler._dead_letters._clock = ManualClock()
     for number in range(1, RATE_MAX + 501):
-        service._on_message(session, SessionMessage("sensors/a/v", b"{", number, 1, False, False))
+        get_mqtt_source(service)._on_message(session, SessionMessage("sensors/a/v", b"{", number, 1, False, False))
     assert (session.counts.dead_letters, session.counts.dead_letters_dropped) == (RATE_MAX, 500)
     assert service._log_writer.pending_count == RATE_MAX
     assert service._alerts.count == 1
@@ -156,8 +160,8 @@ def test_dead_letter_flood_is_rate_limited_and_counted(service: MappingService) 
 
 
 def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(service: MappingService) -> None:
-    session, clock = service._sources.sessions[0], ManualClock()
-    service._clock = clock
+    session, clock = get_mqtt_source(service).sessions[0], ManualClock()
+    service._clock = service._context.clock = clock
 
     def flushes_after(seconds: float) -> int:
         clock.advance(seconds)
@@ -168,7 +172,9 @@ def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(servi
         session.acknowledgements.on_connect(session_present=False)
         for number in range(1, 21):
             clock.advance(0.005)
-            service._on_message(session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False))
+            get_mqtt_source(service)._on_message(
+                session, SessionMessage("sensors/a/v", b"1.5", number, 1, False, False)
+            )
 
     fill_window()
     assert (flushes_after(0.02), flushes_after(0.25)) == (0, 1)
@@ -177,10 +183,10 @@ def test_service_flushes_a_full_window_sooner_once_it_has_learned_its_size(servi
 
 
 def test_full_batches_wait_during_a_backlog_and_are_appended_together_when_it_ends(service: MappingService) -> None:
-    session = service._sources.sessions[0]
+    session = get_mqtt_source(service).sessions[0]
     payload = ("[" + ",".join(["1.5"] * 1000) + "]").encode()
     for number in range(1, 16):
-        service._on_message(session, SessionMessage("sensors/a/v", payload, number, 1, False, False))
+        get_mqtt_source(service)._on_message(session, SessionMessage("sensors/a/v", payload, number, 1, False, False))
 
     session.connection.unread = True
     service._append_and_acknowledge()
@@ -198,9 +204,9 @@ def test_message_of_the_earlier_topic_is_decoded_by_the_version_that_subscribed_
 
     save("old/#", "a")
     save("new/#", "b")
-    (session,) = service._sources.sessions
+    (session,) = get_mqtt_source(service).sessions
     for number, topic in enumerate(("old/x", "new/x", "old/x"), 1):
-        service._on_message(session, SessionMessage(topic, b'{"a":1,"b":2}', number, 1, False, False))
+        get_mqtt_source(service)._on_message(session, SessionMessage(topic, b'{"a":1,"b":2}', number, 1, False, False))
 
     batches = service._collector.take_batches(everything=True)
     assert [(decode_body(batch.body, batch.rows)[1].name, batch.rows) for batch in batches] == [("a", 2), ("b", 1)]

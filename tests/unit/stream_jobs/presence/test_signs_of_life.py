@@ -30,6 +30,7 @@ from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.presence.files import PresenceFiles
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.fakes.bridge_harness import BridgeHarness
+from tests.support.fakes.mapping_service import get_mqtt_source
 from tests.support.fakes.worker_fakes import epoch, readings_body, readings_message
 
 
@@ -43,9 +44,9 @@ class MappingSetup:
 
     def receive(self, topic: str, payload: Any, *, retained: bool = False) -> None:
         self.clock.advance(60)
-        session = self.service._sources.sessions[0]
+        session = get_mqtt_source(self.service).sessions[0]
         data = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
-        self.service._on_message(session, SessionMessage(topic, data, 0, 0, False, retained))
+        get_mqtt_source(self.service)._on_message(session, SessionMessage(topic, data, 0, 0, False, retained))
         session.handler.report_activity()
         self.service._device_files.write(self.clock.time_us())
 

@@ -73,10 +73,10 @@ class MappedPlant(Plant):
     def set_fault(self, fault: str) -> None:
         sources = self.mappings._sources
         self._token_file.write_text("" if fault == "token" else "t" * 32)
-        sources.http._access.reload_tokens()
-        sources.sessions[0].connection.state = "unreachable" if fault == "broker" else "connected"
+        sources.get_source(self._http_name)._access.reload_tokens()
+        sources.get_source("mqtt").sessions[0].connection.state = "unreachable" if fault == "broker" else "connected"
 
-        kafka = sources.kafka_by_mapping["kafka"]
+        kafka = sources.get_source("kafka").readers["kafka"]
         kafka.state = {"cluster": "disconnected", "topic": "waiting"}.get(fault, "connected")
         kafka.waiting_for = "the Kafka topic plant" if fault == "topic" else ""
         kafka.log_writer.state = self.mappings._log_writer.state = "disconnected" if fault == "log" else "connected"

@@ -19,6 +19,7 @@ from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.http_source import retries, source
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.mappings.source import SourceContext
 from stream_jobs.mappings.writing.mapped_batch import MappedBatch
 from tests.support.wait import DEADLINE_S
 
@@ -56,7 +57,7 @@ class Harness:
             text += f'[[mappings]]\nname = "{name}"\nhttp_token = "file:{directory / name}"\n{keys}\n'
         self.clock = ManualClock()
         self.service = MappingService(MappingSettings(http_port=0), parse_mappings(Path("m.toml"), text), self.clock)
-        self.http = self.service._sources.http
+        self.http = self.service._sources.get_source("influx")
         self.http.server.call_soon = lambda function, *arguments: function(*arguments)
         self.log_writer = self.service._log_writer
         self.log_writer.state = "connected"
@@ -197,7 +198,7 @@ def test_attempts_are_forgotten_beyond_the_limits_of_lines_and_time(harness, mon
     assert harness.rows == expect_rows([*range(9), 0])
 
     harness.clock.advance(retries.REMEMBERED_S)
-    harness.http.tick(harness.clock.monotonic_s())
+    harness.http._reload_tokens(harness.clock.monotonic_s())
     assert not harness.http._retries["influx"]._attempts
 
 
@@ -226,7 +227,7 @@ def test_turn_ends_early_if_its_lines_take_long(harness, monkeypatch):
 
 def test_mapping_that_found_no_capacity_is_served_first_the_next_time(harness, monkeypatch):
     monkeypatch.setattr(source, "TURN_BYTES", 100)
-    monkeypatch.setattr(MappingService, "_has_capacity", property(lambda service: not service._collector.bytes))
+    monkeypatch.setattr(SourceContext, "has_capacity", lambda context: not context.collector.bytes)
     harness.send("influx", make_lines(range(100)))
     small = harness.send("other", make_lines([1]))
     for _ in range(2):
@@ -284,7 +285,7 @@ def test_token_file_is_reloaded_and_an_invalid_one_closes_only_its_mapping(harne
 
     def reload_and_call():
         harness.clock.advance(source.TOKEN_RELOAD_INTERVAL_S)
-        harness.http.tick(harness.clock.monotonic_s())
+        harness.http._reload_tokens(harness.clock.monotonic_s())
         assert harness.call("other", make_lines([1])).status == 204
         return [harness.call("hook", b"1", "/a", token=token).status for token in (old_token, new_token, " ")]
 

@@ -28,6 +28,7 @@ from stream_jobs.mappings.stack_journal import JournalAccess
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.packets import Publish, encode_arrival
 from tests.support.fakes.mapping_log import FakeLog, at_once
+from tests.support.fakes.mapping_service import get_mqtt_source
 from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
 
@@ -63,12 +64,12 @@ class Site:
             MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect, submit=at_once
         )
         self.service = MappingService(settings, mappings, self.clock, log_writer=writer)
-        (self.session,) = self.service._sources.sessions
+        (self.session,) = get_mqtt_source(self.service).sessions
         self.session.connection._retry_at_s = float("inf")
 
         self.turn()
         for message in self.journal:
-            self.service._on_message(self.session, message)
+            get_mqtt_source(self.service)._on_message(self.session, message)
 
     def publish(self, device="pump", *, qos=1, payload=None):
         self.count += 1
@@ -78,7 +79,7 @@ class Site:
         message = Publish(f"sensors/{device}/count", payload, self.count * qos, qos, False, False, properties)
         if qos:
             self.journal.append(message)
-        self.service._on_message(self.session, message)
+        get_mqtt_source(self.service)._on_message(self.session, message)
 
     def turn(self):
         self.clock.advance(10)

@@ -15,6 +15,7 @@ from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.stack_journal import JournalAccess
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
+from tests.support.fakes.mapping_service import get_mqtt_source
 
 MAPPING = '[[mappings]]\nname = "plugs"\npreset = "tasmota"\n'
 
@@ -24,13 +25,13 @@ class UnconnectedService:
         self.folder = folder
         settings = MappingSettings(run_dir=str(folder / "run"), mqtt="mqtt://anna:secret@broker.invalid:1884")
         self.service = MappingService(settings, parse_mappings(Path("m.toml"), MAPPING))
-        (self.session,) = self.service._sources.sessions
+        (self.session,) = get_mqtt_source(self.service).sessions
 
     def receive(self, topic: str, payload: bytes = b'{"Power": 5}') -> None:
-        self.service._on_message(self.session, SessionMessage(topic, payload, 0, 0, False, False))
+        get_mqtt_source(self.service)._on_message(self.session, SessionMessage(topic, payload, 0, 0, False, False))
 
     def edit(self, text: str) -> None:
-        self.session.set_handler(self.session.handler.continue_with(*parse_mappings(Path("m.toml"), text)))
+        self.service._sources.set_mappings(parse_mappings(Path("m.toml"), text))
 
     def report(self) -> StatusReport:
         self.service._write_status("running")

@@ -9,7 +9,7 @@ import pytest
 
 from stream_jobs.kafka_client.topic_reader import SourceOffset, TopicReader
 from stream_jobs.mappings.kafka_source.checkpoints import ChunkPlan, SingleSessionNumbering
-from stream_jobs.mappings.kafka_source.source import KafkaMapping
+from stream_jobs.mappings.kafka_source.reader import KafkaMapping
 
 PLAN = ChunkPlan.for_batches(7, 1, 2, SingleSessionNumbering(lambda: 1), ()).to_metadata()
 

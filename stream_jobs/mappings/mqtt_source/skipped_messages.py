@@ -18,9 +18,10 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.status.unread_topics import UnreadTopicEntry, UnreadTopicList, is_control_topic
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
 from stream_jobs.mqtt_client.persistent_session import SessionMessage
 from stream_jobs.service_alerts import DataLoss
+
+from .broker_session import BrokerSession
 
 __all__ = ["SkippedMessages"]
 
