@@ -9,6 +9,11 @@ The messages come from MQTT (Zigbee2MQTT, Tasmota, plain numbers and so on), a K
     liveness/                                   tells whether it is a sign of life, or ends a device's values
     writing/                                    batches the rows, and appends them to the log
 
+Each kind of source implements `MappingSource` in `source.py`, once for all its mappings. The service gives it their
+handlers and roles, serves its turns, and asks it to acknowledge what is durable. The source gets the collector and the
+log writer in a `SourceContext`. Only `sources.py` knows the kinds. pyproject.toml has the layers of this package, and
+the modules that other code may import.
+
 `learning/` proposes mappings, `history/` applies them to files, and `standby/` elects the service that runs each.
 
 A mapping is a set of rules that says which topics to read and how their payloads become rows. A producer session is a
