@@ -26,7 +26,7 @@ def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
         return int(text)
 
     try:
-        return parse_point_in_time(text, us_to_datetime(now_us))
+        return parse_point_in_time(text, us_to_datetime(now_us), "the snapshot at")
     except OverflowError:
         raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
     except MissingZoneError:

@@ -17,6 +17,7 @@ from edge_agent.cli.file_options import FILE_OPTIONS, add_file_options, parse_fi
 from edge_agent.cli.import_sources import check_source_options, open_file_source
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, find_import_target, open_importer
 from edge_agent.cli.server_features import open_query
+from edgewater.cli.parser import parse_timeout
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import (
     CHILD_SEPARATOR,
@@ -92,7 +93,7 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
     overlap("--replace", action="store_true", help="delete the readings of earlier imports that a file contradicts")
     add(
         "--timeout-s",
-        type=float,
+        type=parse_timeout,
         default=30.0,
         metavar="S",
         help="abort after S seconds without progress (default: 30)",
@@ -104,8 +105,6 @@ def add_import_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_import(arguments: argparse.Namespace) -> int:
-    if not arguments.timeout_s > 0:
-        raise SettingsError(f"--timeout-s is {arguments.timeout_s:g}; give seconds above 0")
     arguments.device = _check_device_options(arguments.device, arguments.gateway)
     check_source_options(arguments)
     files = list(_expand_paths(arguments.files, arguments.dir)) or [_QUERY]

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 
 from edge_agent.cli.import_target import DIRECTORY_DEFAULT, ImportTarget, find_import_target, open_importer
 from edgewater.cli.confirmation import add_yes_option, confirm
-from edgewater.errors import SettingsError, StopError
+from edgewater.cli.parser import parse_timeout
+from edgewater.errors import StopError
 from edgewater.system.shared_files.import_folders import STORE_NAME
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
@@ -47,7 +48,11 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     undo.add_argument("id", type=int, metavar="ID", help="the import's number in `edgewater imports list`")
     add_yes_option(undo)
     undo.add_argument(
-        "--timeout-s", type=float, default=30.0, metavar="S", help="wait S seconds for rows on their way (default: 30)"
+        "--timeout-s",
+        type=parse_timeout,
+        default=30.0,
+        metavar="S",
+        help="wait S seconds for rows on their way (default: 30)",
     )
     undo.set_defaults(run=_undo_import)
     for command in (listing, undo):
@@ -105,8 +110,6 @@ def _format_cell(value: object) -> str:
 
 
 def _undo_import(arguments: argparse.Namespace) -> int:
-    if not arguments.timeout_s > 0:
-        raise SettingsError(f"--timeout-s is {arguments.timeout_s:g}; give seconds above 0")
     target = find_import_target(arguments)
     if not _has_store(target):
         raise StopError(f"there are no imports in {target.state}; give the --dir and --mqtt that `import` was given")

@@ -11,6 +11,7 @@ import os
 import sys
 from pathlib import Path
 
+from edgewater.cli.parser import parse_wait
 from edgewater.text.plurals import count_of
 
 from .install_options import UMASK, add_python_option, add_scope_options, add_subcommand, choose_python
@@ -47,7 +48,7 @@ def _add_upgrade(subcommands: argparse._SubParsersAction[argparse.ArgumentParser
     )
     parser.add_argument(
         "--trial-s",
-        type=float,
+        type=parse_wait,
         default=_DEFAULT_TRIAL_S,
         metavar="N",
         help=f"seconds allowed to reach a bridge and call the functions (default: {_DEFAULT_TRIAL_S:g})",

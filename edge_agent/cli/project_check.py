@@ -21,6 +21,7 @@ from edge_agent.settings import AgentSettings, parse_function_config, validate_a
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.loading import load_settings
+from edgewater.text.durations import collect_duration_warnings
 
 from .functions import load_declarations
 
@@ -42,7 +43,7 @@ def check_agent(files: list[Path], settings_file: Path | None) -> CheckedAgent:
     """Check the constraints between the settings of `[agent]`, and load `files` in order."""
     checked = CheckedAgent()
     settings = AgentSettings()
-    with collect_errors():  # The caller reports the single settings that are invalid.
+    with collect_errors(), collect_duration_warnings():  # The caller reports on the single settings.
         settings = load_settings(AgentSettings, "agent", file=settings_file)
 
     config: Mapping[str, Any] = {}

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from edge_agent.cli.file_options import add_file_options, parse_file_options
 from edge_agent.settings import AgentSettings, default_device_name, validate_agent_settings
+from edgewater.cli.parser import make_duration_type
 from edgewater.errors import RejectError, SettingsError, StopError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater.settings.loading import load_settings
@@ -32,7 +33,6 @@ _FORMATS = ("csv", "jsonl", "parquet")
 _FILE_OPTIONS = ("date-order", "interval", "start", "missing", "decimal", "encoding", "sheet", "header-line")
 _TIME_UNITS = ("auto", "s", "ms", "us", "ns")
 _EXIT_INTERRUPTED = 130
-_TIMEOUT_MAX_S = 86_400.0
 _EXAMPLES = """examples:
   edgewater agent replay readings.csv --device pump-7 --time time --mqtt mqtt://127.0.0.1:1883
   edgewater agent replay fleet.parquet --device-column machine --time ts --columns temperature,pressure
@@ -76,7 +76,8 @@ def add_replay_command(subcommands: argparse._SubParsersAction[argparse.Argument
         metavar="DIR",
         help="folder of positions and spools (default: edgewater/replay in the user's state folder)",
     )
-    add("--timeout-s", default="30", metavar="S", help="abort after S seconds without progress (default: 30)")
+    timeout_help = "abort after S seconds without progress (default: 30)"
+    add("--timeout-s", type=make_duration_type("1ms", "1d"), default=30.0, metavar="S", help=timeout_help)
     add("--mqtt-version", default=None, metavar="V", help="MQTT protocol version: 3.1.1 (default) or 5")
     add("--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [agent]")
     add_file_options(parser.add_argument_group("file format (where it cannot be detected)"), _FILE_OPTIONS)
@@ -93,16 +94,6 @@ def _parse_speed(text: str) -> float:
     if not (math.isfinite(speed) and speed > 0):
         raise SettingsError(f"--speed is {quote_value(text)}; give a number above 0 (2 is twice as fast), or max")
     return speed
-
-
-def _parse_timeout_s(text: str) -> float:
-    try:
-        timeout_s = float(text)
-    except ValueError:
-        timeout_s = math.nan
-    if not 0 < timeout_s <= _TIMEOUT_MAX_S:
-        raise SettingsError(f"--timeout-s is {quote_value(text)}; give seconds above 0, at most {_TIMEOUT_MAX_S:g}")
-    return timeout_s
 
 
 def _resolve_device(arguments: argparse.Namespace, settings: AgentSettings) -> str:
@@ -136,7 +127,7 @@ def _run_replay(arguments: argparse.Namespace) -> int:
         speed=_parse_speed(arguments.speed),
         again=arguments.again,
         directory=arguments.dir or state_directory(),
-        timeout_s=_parse_timeout_s(arguments.timeout_s),
+        timeout_s=arguments.timeout_s,
     )
     if options.delimiter and options.format not in {"", "csv"}:
         raise StopError(f"--delimiter is for CSV files, not for {options.format}")

@@ -19,13 +19,14 @@ import argparse
 import re
 import sys
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
-from edgewater.errors import quote_value, redact_url
+from edgewater.errors import RejectError, quote_value, redact_url
+from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["EXIT_USAGE", "Parser"]
+__all__ = ["EXIT_USAGE", "Parser", "make_duration_type", "parse_timeout", "parse_wait"]
 
 EXIT_USAGE = 2
 
@@ -41,6 +42,22 @@ _MESSAGE_REWRITES = (
     (r"not allowed with argument (.*)", r"{} cannot be given together with \1"),
 )
 """Patterns for argparse's messages about one argument, with their replacements. {} stands for the argument."""
+
+
+def make_duration_type(minimum: str, maximum: str, default_unit: str = "s") -> Callable[[str], float]:
+    """Return the `type` of an option that takes a duration within these bounds, and gives it in seconds."""
+
+    def parse(text: str) -> float:
+        try:
+            return parse_duration_seconds(text, between=(minimum, maximum), default_unit=default_unit)
+        except RejectError as error:
+            raise argparse.ArgumentTypeError(str(error)) from None
+
+    return parse
+
+
+parse_timeout = make_duration_type("1ms", "1000y")
+parse_wait = make_duration_type("0s", "1000y")
 
 
 def _suggest_choice(name: str, choices: Sequence[str]) -> str:

@@ -33,7 +33,7 @@ spool_bytes_max = "1GiB"
 
 One file can hold the sections of all services; each service reads its own. An unknown name is an error, reported with
 its file, its line and the closest valid name. Sizes can have a unit (B, kB, MB, GB, TB, KiB, MiB, GiB, TiB), and so can
-durations (ms, s, min, h, d). A number without a unit is in the unit that the setting's name states.
+[durations](times.md#durations). A number without a unit is in the unit that the setting's name states.
 
 `edgewater settings` prints all settings as a commented file; `edgewater settings agent` prints one section.
 """

@@ -4,7 +4,7 @@
     convert_setting(float, "stall_s", "1500ms", "...")                                  1.5
 
 A number may have a unit if the setting's name says what it counts. A name that contains `bytes` accepts B, kB, MB, GB,
-TB, KiB, MiB, GiB and TiB. A name that ends in `_s` or `_ms` accepts any unit of time, such as min or days.
+TB, KiB, MiB, GiB and TiB. Any other name that ends in `_s` or `_ms` accepts any unit of time, such as min or days.
 
 Numbers must be finite, and an integer setting rejects fractions.
 """
@@ -12,37 +12,26 @@ Numbers must be finite, and an integer setting rejects fractions.
 from __future__ import annotations
 
 import dataclasses
-import re
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
 from edgewater.errors import SettingsError, quote_value
-from edgewater.text.durations import seconds_per_unit
+from edgewater.text.durations import match_duration, split_quantity
 
 __all__ = ["check_value", "convert_setting", "format_with_unit", "get_units"]
 
 _BYTES = {"B": 1} | {f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)}
 _BYTES |= {f"{letter}B": 1000**power for power, letter in enumerate("kMGT", 1)}
 _USUAL_TIME_UNITS = ("ms", "s", "min", "h", "d")
-_NUMBER = re.compile(r"([+-]?[0-9][0-9_]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]{1,3})?)\s*([A-Za-z]*)")
-_DIGITS_MAX = 40
-_NUMBER_MAX = 10**_DIGITS_MAX
+_NUMBER_MAX = 10**40
 
 
 def get_units(name: str) -> tuple[str, ...]:
     """Return the units that help texts and errors suggest for setting `name`."""
-    if name.endswith(("_s", "_ms")):
-        return _USUAL_TIME_UNITS
-    return tuple(_BYTES) if "bytes" in name.split("_") else ()
-
-
-def _unit_factor(name: str, unit: str) -> Fraction | int | None:
-    """Return the factor from `unit` to the own unit of setting `name`, or None if the setting rejects that unit."""
-    if name.endswith(("_s", "_ms")):
-        seconds = seconds_per_unit(unit)
-        return seconds and seconds * (1000 if name.endswith("_ms") else 1)
-    return _BYTES[unit] if unit in get_units(name) else None
+    if "bytes" in name.split("_"):  # This comes first because of rates, such as `compaction_bytes_per_s`.
+        return tuple(_BYTES)
+    return _USUAL_TIME_UNITS if name.endswith(("_s", "_ms")) else ()
 
 
 def format_with_unit(name: str, value: Any) -> str:
@@ -82,9 +71,9 @@ def _parse_number(kind: type[int | float], name: str, raw: object, where: str) -
     if isinstance(raw, bool) or not isinstance(raw, (int, float, str)):
         raise SettingsError(f"{where} is {quote_value(raw)}; use a number")
     units = get_units(name)
-    exact = _parse_exact(raw, name)
+    exact = _parse_exact(raw, name, where)
     expected = "a whole number" if kind is int else "a number"
-    if exact is None:
+    if exact is None or abs(exact) >= _NUMBER_MAX:
         example = ", or one with a unit (" + ", ".join(units) + ")" if units else ""
         raise SettingsError(f"{where} is {quote_value(raw)}; use {expected}{example}")
     if kind is float:
@@ -94,20 +83,22 @@ def _parse_number(kind: type[int | float], name: str, raw: object, where: str) -
     return int(exact)
 
 
-def _parse_exact(raw: float | str, name: str) -> Fraction | None:
+def _parse_exact(raw: float | str, name: str, where: str) -> Fraction | None:
     """Return the exact number in the setting's own unit, or None if `raw` is not a valid number."""
     if not isinstance(raw, str):
         return Fraction(raw) if abs(raw) < _NUMBER_MAX else None  # The comparison is also false for NaN and infinity.
-    match = _NUMBER.fullmatch(raw.strip())
-    if match is None or len(match.group(1)) > _DIGITS_MAX:
+
+    quantity = split_quantity(raw)
+    if quantity is None:
         return None
-    number = Fraction(match.group(1).replace("_", ""))
-    unit = match.group(2)
-    factor = _unit_factor(name, unit) if unit else 1
-    if factor is None:
-        return None
-    number *= factor
-    return number if abs(number) < _NUMBER_MAX else None
+
+    number, unit = quantity
+    if not unit:
+        return number
+    if get_units(name) == _USUAL_TIME_UNITS:
+        seconds = match_duration(raw, where)
+        return None if seconds is None else seconds * (1000 if name.endswith("_ms") else 1)
+    return number * _BYTES[unit] if unit in get_units(name) else None
 
 
 def check_value(value: Any, field: dataclasses.Field[Any], where: str) -> Any:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.toml_file import TomlFile
+from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
@@ -25,9 +26,10 @@ __all__ = ["check_alarms"]
 def check_alarms(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
     """Return all errors and, if there is a lake, a warning for each valid rule that watches nothing."""
     findings = Findings()
-    with collect_errors() as errors:
+    with collect_errors() as errors, collect_duration_warnings() as warnings:
         findings = _load_and_measure(file, directory, lake, job_tables)
     findings.errors += errors
+    findings.warnings += warnings
     return findings
 
 

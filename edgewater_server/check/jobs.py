@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from edgewater.errors import StopError
+from edgewater.text.durations import collect_duration_warnings
 from lake.commits import open_commits
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_change import CatalogChange
@@ -93,10 +94,12 @@ def check_job(
     findings = jobs.findings
     location = _locate_job(file)
     try:
-        job = load_job(file, timezone)
+        with collect_duration_warnings() as duration_warnings:
+            job = load_job(file, timezone)
     except StopError as error:
         findings.errors.append(str(error))
         return jobs
+    findings.warnings += [f"{location}: {warning}" for warning in duration_warnings]
 
     if job.name in jobs.locations:
         findings.errors.append(f"{location}: {jobs.locations[job.name]} has a job {job.name} too; rename one of them")

@@ -15,7 +15,9 @@ from edgewater.errors import EdgewaterError, SettingsError
 from edgewater.protocol.names import check_device
 from edgewater.settings.project import find_settings_file, read_project_files, read_project_timezone
 from edgewater.settings.unmatched_names import RETENTION_SETTING
+from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.stack.configuration import StackConfig
+from edgewater_server.stack.settings_check import add_location
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
 from lake.commits import open_commits
 from lake.location import LAKE_SUBFOLDER, find_lake_of
@@ -34,8 +36,15 @@ __all__ = ["check_project"]
 
 def check_project(options: UpOptions) -> Findings:
     """Return everything that is wrong with what `up` would load with these options."""
-    findings = Findings()
     options = replace(options, config=find_settings_file(options.config, options.directory))
+    with collect_duration_warnings() as warnings:
+        findings = _check_parts(options)
+    findings.warnings += [add_location(warning, options.config, "") for warning in dict.fromkeys(warnings)]
+    return findings
+
+
+def _check_parts(options: UpOptions) -> Findings:
+    findings = Findings()
     with findings.recording_error():
         findings.warnings += StackConfig(options.config).unused_files(options.directory).values()
         options = apply_project(options)

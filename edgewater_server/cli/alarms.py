@@ -21,6 +21,7 @@ from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.cluster_source import find_cluster, find_cluster_log, follow_cluster
 from edgewater_server.status.reader import open_stack_lake
 from lake.query.connection_cache import start_closing_idle_databases
+from lake.timestamps import parse_time_option
 from stream_jobs.shared_status.sharing import share_status
 
 if TYPE_CHECKING:
@@ -185,7 +186,7 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
     with open_stack_lake(arguments.dir) as lake:
         device_details = make_metadata_lookup(read_registry(lake.snapshot()))
         _print_coverage_warnings(_measure_coverage(rules, arguments.dir))
-        since = _parse_start_time(arguments.since)
+        since = parse_time_option(arguments.since, datetime.now(UTC))
         for warning in describe_expired_input(lake.snapshot(), rules, since):
             print(f"warning: {warning}", file=sys.stderr)
         occurrences = backtest_rules(lake, rules, device_details, since, _read_send_intervals(arguments.dir))
@@ -218,12 +219,6 @@ def _read_send_intervals(directory: Path) -> dict[str, float]:
         return {}
     devices = collect_all_devices(observe_stack(directory))
     return {name: interval_s for name, device in devices.items() if (interval_s := device["send_interval_s"])}
-
-
-def _parse_start_time(text: str) -> datetime:
-    from lake.timestamps import parse_time_option
-
-    return parse_time_option(text, datetime.now(UTC))
 
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
@@ -309,6 +304,6 @@ def _mute(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.table import mute_alarm
 
     with open_stack_lake(arguments.dir) as lake:
-        mute_alarm(lake, arguments.number, parse_duration_seconds(arguments.time))
+        mute_alarm(lake, arguments.number, parse_duration_seconds(arguments.time, "--for"))
     print(f"alarm {arguments.number} is muted for {arguments.time}")
     return 0

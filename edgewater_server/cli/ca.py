@@ -12,11 +12,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from edgewater.cli.parser import make_duration_type
 from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.loading import add_options, flags_from, load_settings
-from edgewater.settings.values import convert_setting
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.network.listen_addresses import format_host_port
+from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_user
 from edgewater.tls.enrollment_messages import EnrollmentToken, parse_ca_url
@@ -38,8 +39,6 @@ TOKEN_LIFETIME = "1h"  # noqa: S105 - a duration, not a secret
 JOIN_COMMAND_LIFETIME = "1d"
 _THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 _PORT_MAX = 65535
-_CERTIFICATE_LIFE_MIN_S = 10
-_CERTIFICATE_LIFE_MAX_S = 5 * 365 * 24 * 3600
 
 
 def add_ca_commands(parser: argparse.ArgumentParser) -> None:
@@ -54,6 +53,7 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
     )
     init.add_argument(
         "--certificate-life",
+        type=make_duration_type("10s", "5y"),
         default=CERTIFICATE_LIFE,
         metavar="TIME",
         help=f"how long certificates are valid; they are renewed after two thirds of that time, and a device's also "
@@ -143,6 +143,7 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
     _add_hosts(parser)
     parser.add_argument(
         "--life",
+        type=make_duration_type("1s", f"{TOKEN_LIFE_MAX_S // 86_400}d"),
         metavar="TIME",
         help=f"token lifetime (default: {TOKEN_LIFETIME}; without a name: {JOIN_COMMAND_LIFETIME})",
     )
@@ -183,13 +184,6 @@ def _add_hosts(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _parse_lifetime(option: str, text: str, minimum: int, maximum: int) -> int:
-    seconds: int = convert_setting(int, f"{option}_s", text, f"option --{option}")
-    if not minimum <= seconds <= maximum:
-        raise SettingsError(f"option --{option} is {text}; use {minimum}s to {maximum // 86_400}d")
-    return seconds
-
-
 def _now_s() -> int:
     return int(time.time())
 
@@ -197,10 +191,7 @@ def _now_s() -> int:
 def _init(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
 
-    life_s = _parse_lifetime(
-        "certificate-life", arguments.certificate_life, _CERTIFICATE_LIFE_MIN_S, _CERTIFICATE_LIFE_MAX_S
-    )
-    CertificateAuthority.create(arguments.dir, life_s, _now_s()).close()
+    CertificateAuthority.create(arguments.dir, round(arguments.certificate_life), _now_s()).close()
     print(f"the CA is in {arguments.dir}; next: edgewater ca serve --dir {arguments.dir}")
     return 0
 
@@ -230,8 +221,8 @@ def _enroll(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.given_hosts import record_given_host
 
-    life = arguments.life or (TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME)
-    life_s = _parse_lifetime("life", life, 1, TOKEN_LIFE_MAX_S)
+    default_life = TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME
+    life_s = round(arguments.life or parse_duration_seconds(default_life))
     if not 0 <= arguments.mqtt_port <= _PORT_MAX:
         raise SettingsError(f"option --mqtt-port is {arguments.mqtt_port}; use 1 to {_PORT_MAX}")
 

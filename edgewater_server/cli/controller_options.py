@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from edgewater.errors import StopError, quote_value
-from edgewater.text.durations import match_duration
+from edgewater.cli.parser import make_duration_type
+from edgewater.errors import StopError
 from edgewater.text.escaping import escape_text
 from edgewater.text.tables import align_columns
 from edgewater_server.stack.data_directory import DIRECTORY_DEFAULT
@@ -64,7 +64,10 @@ def add_rollout_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--dry-run", action="store_true", help="list the devices, and change nothing")
     speed = parser.add_mutually_exclusive_group()
     speed.add_argument(
-        "--trial", type=_parse_trial, metavar="TIME", help="how long each device tries the change (default: 2min)"
+        "--trial",
+        type=make_duration_type("1s", "24h", default_unit=""),
+        metavar="TIME",
+        help="how long each device tries the change (default: 2min)",
     )
     speed.add_argument("--now", action="store_true", help="skip stages and trial; only check that the file loads")
     parser.add_argument("--allow-silent", action="store_true", help="do not roll back because rows stop coming")
@@ -73,13 +76,6 @@ def add_rollout_options(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="do not stop because values change their type, are left out or become dead letters",
     )
-
-
-def _parse_trial(text: str) -> float:
-    seconds = match_duration(text)
-    if seconds is None or not 1 <= seconds <= 86_400:
-        raise argparse.ArgumentTypeError(f"{quote_value(text)} is not a time from 1s to 24h; write it like 10min")
-    return seconds
 
 
 def get_rollout_options(arguments: argparse.Namespace) -> dict[str, Any]:

@@ -5,20 +5,11 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from edgewater.cli.parser import make_duration_type
 from edgewater.install_advice import advise_install
 from edgewater.system.processes.stop_signals import interrupt_on_stop_signals
 
 __all__ = ["add_demo_command"]
-
-
-def _parse_duration(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = 0.0
-    if not 5 <= seconds <= 3600:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid duration; use 5 to 3600 seconds")
-    return seconds
 
 
 def add_demo_command(parser: argparse.ArgumentParser) -> None:
@@ -38,7 +29,9 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
     kind.add_argument(
         "--plant", action="store_true", help="run three simulated ovens with a job, an alarm and a dashboard"
     )
-    kind.add_argument("--seconds", type=_parse_duration, default=30.0, help="how long to measure (default: 30)")
+    kind.add_argument(
+        "--seconds", type=make_duration_type("5s", "1h"), default=30.0, help="how long to measure (default: 30)"
+    )
     parser.add_argument(
         "--dir",
         type=Path,

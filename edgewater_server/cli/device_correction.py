@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import SettingsError, quote_value
+from edgewater.settings.display import find_local_zone
 from edgewater.settings.project import find_settings_file
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
@@ -23,7 +24,6 @@ from edgewater_server.cli.device_periods import (
     add_period_arguments,
     check_order,
     describe_selection,
-    find_local_zone,
     print_local_period,
     resolve_devices,
     suggest_device,

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_device_or_child
-from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.text.plurals import count_of
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
@@ -29,7 +28,6 @@ __all__ = [
     "add_period_arguments",
     "check_order",
     "describe_selection",
-    "find_local_zone",
     "has_conditions",
     "print_counts",
     "print_largest_counts",
@@ -51,14 +49,6 @@ def add_period_arguments(parser: argparse.ArgumentParser, time_formats: str, nam
     parser.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {time_formats}")
     parser.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
     parser.add_argument("--name", dest="names", action="append", default=[], metavar="PATTERN", help=name_help)
-
-
-def find_local_zone(directory: Path) -> str:
-    """Return the zone in which the user sees times: the project's, or else the console's, or else UTC."""
-    from edgewater.settings.display import load_timezone
-
-    file = find_settings_file(None, directory)
-    return read_project_timezone(file) or load_timezone(file) or "UTC"
 
 
 def check_order(start: datetime, end: datetime) -> None:

@@ -15,6 +15,7 @@ from enum import StrEnum
 
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.system.time_zones import check_timezone
+from edgewater.text.durations import parse_duration_seconds
 
 from .errors import PostgresError
 
@@ -97,7 +98,7 @@ _REPORTED = (
 """The settings that a client is told at the start and after each change."""
 _DISPLAY_NAMES = {name.lower(): name for name in ("DateStyle", "IntervalStyle", "TimeZone")}
 _DURATION = re.compile(r"([0-9]{1,10}) *(ms|s|min|h|d|)")
-_UNITS_S = {"": 0.001, "ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
+"""PostgreSQL accepts only some of our notations."""
 _OFFSET = re.compile(r"(gmt|utc|)([+-]?)([0-9]{1,2})(:00|)", re.IGNORECASE)
 
 
@@ -211,10 +212,9 @@ def _build_unknown_error(name: str) -> PostgresError:
 
 
 def _parse_duration_s(text: str) -> float:
-    match = _DURATION.fullmatch(text)
-    if match is None:
+    if not _DURATION.fullmatch(text):
         raise PostgresError("22023", f"invalid statement_timeout {quote_value(text)}; write it like 5000 or '5s'")
-    return int(match[1]) * _UNITS_S[match[2]]
+    return parse_duration_seconds(text, default_unit="ms")
 
 
 def _parse_timezone(text: str) -> str:

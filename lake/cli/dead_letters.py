@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import RejectError, SettingsError, quote_value
+from edgewater.settings.display import find_local_zone
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import (
     add_command,
@@ -24,6 +25,7 @@ from lake.cli.shared_options import (
     print_json,
     print_table,
 )
+from lake.cli.time_options import parse_deletion_time
 from lake.timestamps import parse_time_option
 
 if TYPE_CHECKING:
@@ -95,9 +97,16 @@ def add_selection_options(parser: argparse.ArgumentParser, verb: str) -> None:
 
 def parse_selection(arguments: argparse.Namespace) -> DeadLetterFilter:
     """Return the filter. Raise SettingsError unless exactly one of ids, a filter and `--all` is given."""
+    from lake.dead_letters.search import DeadLetterFilter
+
     if bool(arguments.ids) + arguments.all + _has_filter(arguments) != 1:
         raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
-    return _parse_filter_options(arguments)
+
+    since = None
+    if arguments.since is not None:
+        timezone = find_local_zone(arguments.dir, getattr(arguments, "config", None))
+        since = parse_deletion_time(arguments.since, datetime.now(UTC), "--since", timezone)
+    return DeadLetterFilter(arguments.device, arguments.job, since)
 
 
 def _has_filter(arguments: argparse.Namespace) -> bool:
@@ -105,7 +114,7 @@ def _has_filter(arguments: argparse.Namespace) -> bool:
 
 
 def _add_filter_options(parser: argparse.ArgumentParser) -> None:
-    """Add `--device`, `--job` and `--since`, which `_parse_filter_options()` reads."""
+    """Add `--device`, `--job` and `--since`."""
     parser.add_argument("--device", metavar="NAME", help="only dead letters from this device")
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
     parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
@@ -125,20 +134,13 @@ def _parse_limit(text: str) -> int:
     return number
 
 
-def _parse_filter_options(arguments: argparse.Namespace) -> DeadLetterFilter:
-    """Return the filter that the options describe. Raise RejectError if `--since` is invalid."""
-    from lake.dead_letters.search import DeadLetterFilter
-
-    since = None if arguments.since is None else parse_time_option(arguments.since, datetime.now(UTC))
-    return DeadLetterFilter(arguments.device, arguments.job, since)
-
-
 def _run_list(arguments: argparse.Namespace) -> None:
     from lake.dead_letters.details import format_time
-    from lake.dead_letters.search import list_dead_letters, summarize_reason
+    from lake.dead_letters.search import DeadLetterFilter, list_dead_letters, summarize_reason
 
     snapshot = open_selected_commits(arguments).snapshot()
-    letter_filter = _parse_filter_options(arguments)
+    since = None if arguments.since is None else parse_time_option(arguments.since, datetime.now(UTC))
+    letter_filter = DeadLetterFilter(arguments.device, arguments.job, since)
     letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
     if arguments.json:
         print_json(letters)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from edgewater.errors import SettingsError, quote_value
-from edgewater.text.durations import match_duration
+from edgewater.text.durations import Purpose, parse_duration_seconds
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits
 
@@ -13,7 +12,7 @@ __all__ = ["add_keep_files_command", "format_delay"]
 
 _HOUR_S = 3600
 _DAY_S = 86_400
-_DELAY_S_MAX = 30 * _DAY_S
+_PERIODS = ("1h", "30d")
 
 _DESCRIPTION = """\
 Compaction, retention and deletions replace files. By default, the old files and Delta versions are deleted after an
@@ -40,20 +39,13 @@ def format_delay(delay_s: int) -> str:
     return "an hour" if delay_s == _HOUR_S else f"{delay_s / _HOUR_S:g} hours"
 
 
-def _parse_period(text: str) -> int:
-    seconds = match_duration(text)
-    if seconds is None or not _HOUR_S <= seconds <= _DELAY_S_MAX:
-        raise SettingsError(f"{quote_value(text)} is not a period from 1h to 30d; write it like 12h or 3d")
-    return round(seconds)
-
-
 def _run_keep_files(arguments: argparse.Namespace) -> None:
     from lake.transaction_log.deletion_delay import DELAY_POSITION, encode_deletion_delay, get_deletion_delay_s
     from lake.user_transactions.commit import commit_and_publish
 
-    new_delay_s = None if arguments.period is None else _parse_period(arguments.period)
     with open_selected_commits(arguments) as commits:
-        if new_delay_s is not None:
+        if arguments.period is not None:
+            new_delay_s = round(parse_duration_seconds(arguments.period, between=_PERIODS, purpose=Purpose.DELETION))
             update = commits.snapshot().progress.update_state(*DELAY_POSITION, encode_deletion_delay(new_delay_s))
             commit_and_publish(commits, commits.prepare({}, [update]))
         delay_s = commits.coordinator.read_state(get_deletion_delay_s)

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from edgewater.cli.parser import parse_wait
 from edgewater.errors import EdgewaterError, RejectError, StopError, quote_value
 from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.system.files.atomic_files import Sync, open_replacement
@@ -100,7 +101,7 @@ def add_query_options(parser: argparse.ArgumentParser) -> None:
         help="show times, and begin calendar days, in this zone, such as Europe/Berlin; default: the project's, or UTC",
     )
     parser.add_argument("--spreadsheet", action="store_true", help="escape CSV strings that look like formulas")
-    parser.add_argument("--timeout-s", type=float, metavar="N", help="time out after N seconds; default: never")
+    parser.add_argument("--timeout-s", type=parse_wait, metavar="N", help="time out after N seconds; default: never")
     parser.add_argument(
         "--memory", metavar="SIZE", help="memory limit, such as 500MB or 2GB; default: 80 %% of the machine's"
     )

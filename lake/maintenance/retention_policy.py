@@ -1,6 +1,6 @@
 """Parse retention settings, and find the files that have expired rows.
 
-    readings=30d,readings_1m=2y        an integer followed by s, min, h, d, w or y (365 days)
+    readings=30d,readings_1m=2y        a number followed by s, min, h, d, w or y (365 days)
 
 A row's age comes from the table's time column, which is `ts` or else its first timestamp column. Rows without a time
 are kept. A device whose clock is not set gives its rows a `ts` in 1970 and marks them in `unset_clock`. Their age comes
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from edgewater.errors import RejectError, SettingsError, quote_value
 from edgewater.protocol.streams import MINUTES, READINGS, UNSET_CLOCK
-from edgewater.text.durations import match_duration
+from edgewater.text.durations import Purpose, match_duration
 from lake.maintenance.compaction_plan import FileStats
 from lake.transaction_log.records import Column
 
@@ -36,7 +36,6 @@ __all__ = [
 RECEIVED_AT = "received_at"
 
 _TABLE_AND_AGE = re.compile(r"([a-z][a-z0-9_]*) *=(.*)")
-_AMBIGUOUS_AGE = re.compile(r"[^A-Za-z]*[mM]")
 AGE_S_MIN = 3600
 _AGE_S_MAX = 1000 * 365 * 86_400
 
@@ -54,14 +53,12 @@ def parse_retention(text: str) -> dict[str, int]:
     ages: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         match = _TABLE_AND_AGE.fullmatch(part)
-        seconds = match_duration(match[2]) if match else None
+        seconds = match_duration(match[2], f"retention of {match[1]}", Purpose.RETENTION) if match else None
         if match is None or seconds is None or match[1] in ages:
             raise SettingsError(
                 f"retention {quote_value(part)} is not TABLE=AGE, or its table is there twice; "
                 "write it like readings=30d,readings_1m=2y (s, min, h, d, w, y)"
             )
-        if _AMBIGUOUS_AGE.fullmatch(match[2]):
-            raise SettingsError(f"retention {quote_value(part)} could mean minutes or months; use min, d or y")
         age_s = round(seconds)
         if not AGE_S_MIN <= age_s <= _AGE_S_MAX:
             raise SettingsError(f"retention {quote_value(part)} is {age_s} s; give an age from {AGE_S_MIN} s to 1000y")

@@ -23,14 +23,15 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.errors import LimitError, RejectError, SettingsError, quote_value
+from edgewater.text.durations import Purpose, match_duration
 from lake.query.engine import Relation, open_in_memory_session
-from lake.query.syntax.syntax_tree import walk_syntax_tree
+from lake.query.syntax.syntax_tree import name_parameters, walk_syntax_tree
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["CHARACTERS_MAX", "RowPredicate", "find_candidate_files", "parse_predicate"]
+__all__ = ["CHARACTERS_MAX", "RowPredicate", "check_intervals", "find_candidate_files", "parse_predicate"]
 
 CHARACTERS_MAX = 100_000
 
@@ -50,6 +51,9 @@ _MIRRORED_COMPARISONS = {
     "COMPARE_EQUAL": "COMPARE_EQUAL",
 }
 _VOLATILE_FUNCTIONS_SQL = "SELECT DISTINCT function_name FROM duckdb_functions() WHERE stability = 'VOLATILE'"
+_INTERVAL_FUNCTIONS = ("ago", "date_add", "+")
+"""Functions for which DuckDB converts a text to an interval without a cast."""
+_INTERVAL_PART = re.compile(r"[0-9.]{1,20}\s*[A-Za-z]+")
 _TRUE = {"class": "CONSTANT", "type": "VALUE_CONSTANT", "literal": {"kind": "BOOLEAN", "text": "true"}}
 
 Tree = dict[str, Any]
@@ -107,6 +111,25 @@ def parse_predicate(table: str, where: str, parameters: Sequence[object], column
     if typed.schema[0].type != pa.bool_():
         raise _predicate_error(table, where, f"it gives {typed.schema[0].type}; a condition is true or false")
     return RowPredicate(table, where, tuple(parameters), tree)
+
+
+def check_intervals(predicate: RowPredicate) -> None:
+    """Raise RejectError if a user's condition for a deletion has an interval such as '6M', which is minutes in SQL."""
+    operands = []
+    for node in walk_syntax_tree(predicate.tree):
+        if node.get("class") == "CAST" and node["type_expr"].get("type_name", "").lower() == "interval":
+            operands.append(node["child"])
+        elif node.get("function_name", "").lower() in _INTERVAL_FUNCTIONS:
+            operands += [argument["expression"] for argument in node["arguments"]]
+
+    parameters = name_parameters(predicate.parameters)
+    try:
+        for operand in operands:
+            value = parameters.get(operand.get("identifier", "")) or operand.get("literal", {}).get("text")
+            for part in _INTERVAL_PART.findall(str(value)):
+                match_duration(part, "the interval", Purpose.DELETION)
+    except SettingsError as error:
+        raise _predicate_error(predicate.table, predicate.sql, str(error)) from None
 
 
 def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], files: pa.Table) -> pa.Table:

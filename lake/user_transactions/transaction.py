@@ -29,7 +29,7 @@ from lake.tables.row_conversion import Rows, convert_rows
 from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import Column
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
-from lake.user_transactions.predicates import RowPredicate, parse_predicate
+from lake.user_transactions.predicates import RowPredicate, check_intervals, parse_predicate
 from lake.user_transactions.row_deletion import get_filterable_columns
 
 if TYPE_CHECKING:
@@ -232,6 +232,7 @@ class Transaction:
                 f"{error}\ntable {table} holds partial rows, which are chosen by their keys ({keys})"
             ) from None
 
+        check_intervals(predicate)
         if self._zone_warning is not None:
             self._zone_warning.check_condition(predicate, filterable)
         return predicate

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
+from edgewater.settings.display import find_local_zone
 from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
@@ -49,7 +50,7 @@ def add_rerun_command(commands: Any, directory: str) -> None:
     )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     add_lake_option(rerun, directory)
-    rerun.add_argument("--from", dest="since", metavar="TIME", help="keep the results of rows before this time")
+    rerun.add_argument("--from", dest="since", metavar="TIME", help="keep earlier results; a date means midnight UTC")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     rerun.add_argument(
         "--accept-failures", action="store_true", help="replace the results even if newly failing rows lose theirs"
@@ -58,10 +59,10 @@ def add_rerun_command(commands: Any, directory: str) -> None:
 
 
 def _run_backfill(arguments: argparse.Namespace) -> int:
+    from lake.cli.time_options import parse_deletion_time
     from lake.commits import open_commits
     from lake.dead_letters.search import summarize_reason
     from lake.location import locate_lake
-    from lake.timestamps import parse_time_option
     from stream_jobs.jobs.loader import load_job
 
     job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)), with_version=True)
@@ -70,7 +71,11 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
             f"job {job.name} has no step with key= or stored=True: SQL tables already include past rows, and other "
             "steps cannot be backfilled; give such a step stored=True and a new table"
         )
-    since = parse_time_option(arguments.since, datetime.now(UTC), "--from") if arguments.since else None
+
+    since = None
+    if arguments.since is not None:
+        since = parse_deletion_time(arguments.since, datetime.now(UTC), "--from", find_local_zone(arguments.dir))
+
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
         letters = _judge_and_replace(lake, job, since, arguments)
     if letters.cleared:

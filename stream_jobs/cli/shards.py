@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from edgewater import limits
+from edgewater.cli.parser import parse_wait
 from edgewater.errors import LimitError, RetryError, SettingsError, StopError, quote_value
 from edgewater.protocol.shard_tables import PARTITIONS_MAX, ShardTable, next_shard_table, spread_to_new_partitions
 from edgewater.protocol.topics import LOG_BATCHES
@@ -104,7 +105,7 @@ def add_shards_commands(parser: argparse.ArgumentParser) -> None:
         )
         command.add_argument(
             "--timeout-s",
-            type=float,
+            type=parse_wait,
             default=_TIMEOUT_S,
             metavar="S",
             help=f"maximum time to wait (default: {_TIMEOUT_S:g})",

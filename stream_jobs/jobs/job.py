@@ -291,10 +291,11 @@ class Job:
                 raise RejectError(f"job {self.name} has two steps {name}; rename one")
             if len(self.steps) == STEPS_MAX:
                 raise RejectError(f"job {self.name} has more than {STEPS_MAX} steps; make it several jobs")
-            outage_wait = None if wait is None else OutageWait(name, parse_duration_seconds(wait))
+            outage_wait = None if wait is None else OutageWait(name, parse_duration_seconds(wait, f"step {name}: wait"))
             if keys:
-                forget_s = None if forget is None else parse_duration_seconds(forget)
-                idle_us = None if idle is None else max(1, round(parse_duration_seconds(idle) * 1e6))
+                forget_s = None if forget is None else parse_duration_seconds(forget, f"step {name}: forget")
+                idle_s = None if idle is None else parse_duration_seconds(idle, f"step {name}: idle")
+                idle_us = None if idle_s is None else max(1, round(idle_s * 1e6))
                 initial = dict(state or {}) if state is None or isinstance(state, Mapping) else state
                 self.stateful_steps.append(
                     StatefulStep(
@@ -354,9 +355,8 @@ class Job:
         frame = inspect.currentframe()
         line = frame.f_back.f_lineno if frame is not None and frame.f_back is not None else 0
         text = decode_edited_file(query, query.read_bytes()) if isinstance(query, Path) else query
-        self.queries[name] = JobQuery(
-            text.strip().rstrip(";"), line, None if final is None else parse_duration_seconds(final), stored
-        )
+        final_s = None if final is None else parse_duration_seconds(final, f"table {name}: final")
+        self.queries[name] = JobQuery(text.strip().rstrip(";"), line, final_s, stored)
 
     @property
     def reads_from_lake(self) -> bool:

@@ -13,15 +13,13 @@ from edgewater.errors import quote_value
 from edgewater.protocol.names import check_device, check_function
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
-from edgewater.text.durations import parse_duration_seconds
 from edgewater.tls.identity import read_certificate_info
-from edgewater_server.alarms.definition.config_types import FIELD
+from edgewater_server.alarms.definition.config_types import FIELD, parse_seconds
 from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
 __all__ = ["ARGUMENT_FIELDS", "CallReceiver", "check_repeat_is_safe", "parse_call_receiver"]
 
 ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
-_EXPIRES_RANGE_S = (5, 86_400)
 _PATH = re.compile(r"[\w.~/-]*", re.ASCII)
 
 
@@ -70,7 +68,7 @@ def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
         device=device,
         start=_parse_arguments(table, "start"),
         end=_parse_arguments(table, "end") if "end" in table else None,
-        expires_s=_parse_expiry(table),
+        expires_s=parse_seconds(table, "expires", "1m", between=("5s", "1d")),
         repeat_after_restart=table.flag("repeat_after_restart"),
         identity=Path(identity) if identity else None,
         caller=caller,
@@ -105,11 +103,3 @@ def _parse_arguments(table: TomlTable, key: str) -> dict[str, Any]:
         if field not in ARGUMENT_FIELDS:
             table.fail(f"there is no field {{{field}}}; {suggest_name(field, ARGUMENT_FIELDS, 'there are')}", key)
     return arguments
-
-
-def _parse_expiry(table: TomlTable) -> float:
-    with table.errors_at("expires"):
-        expires_s = parse_duration_seconds(str(table.values.get("expires", "1m")))
-    if not _EXPIRES_RANGE_S[0] <= expires_s <= _EXPIRES_RANGE_S[1]:
-        table.fail(f'expires is {expires_s:g} s; write a time from "{_EXPIRES_RANGE_S[0]}s" to "1d"', "expires")
-    return expires_s

@@ -24,8 +24,6 @@ __all__ = ["list_conditions", "parse_condition"]
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60
-_PROBLEM_HOLD_S = 300.0
-_PROBLEM_ENDS_AFTER_S = 30.0
 _FAST_QUERY_INTERVAL_S = 5.0
 _SOURCE_KEYS = ("reading", "stream")
 
@@ -270,11 +268,11 @@ def _parse_problem_condition(table: TomlTable) -> dict[str, Any]:
     if not table.flag("problems"):
         table.fail("problems = false watches nothing; write problems = true, or remove the rule", "problems")
 
-    hold_s = parse_seconds(table, "for") if "for" in table else _PROBLEM_HOLD_S
+    hold_s = parse_seconds(table, "for", "5m")
     return {
         "kind": RuleKind.PROBLEM,
         "hold_s": hold_s,
-        "ends_after_s": parse_seconds(table, "ends_after") if "ends_after" in table else _PROBLEM_ENDS_AFTER_S,
+        "ends_after_s": parse_seconds(table, "ends_after", "30s"),
         "condition": f"a problem for {format_duration(hold_s)}",
         "text": table.text("text") or "{problem}",
     }

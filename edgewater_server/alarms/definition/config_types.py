@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from edgewater.settings.toml_table import TomlTable
-from edgewater.text.durations import parse_duration_seconds
+from edgewater.text.durations import collect_duration_warnings, parse_duration_seconds, warn_of_duration
 from edgewater.text.tables import escape_text
 from lake.devices.reading_settings import ReadingKind, get_reading_kind, get_reading_setting
 from lake.devices.selector import ALL, Selector
@@ -39,13 +39,17 @@ DeviceDetails = Callable[[str], Mapping[str, str]]
 """A function that returns the values that the device registry has for a device."""
 
 
-def parse_seconds(table: TomlTable, key: str) -> float:
-    """Return a duration such as "30s" in seconds, or 0 if the key is absent."""
-    value = table.values.get(key, "0s")
+def parse_seconds(table: TomlTable, key: str, default: str = "0s", between: tuple[str, str] | None = None) -> float:
+    """Return a duration such as "30s" in seconds."""
+    value = table.values.get(key, default)
     if isinstance(value, (int, float)):
         table.fail(f'{key} = {value} has no unit: "{value}s"?', key)
-    with table.errors_at(key):
-        return parse_duration_seconds(str(value))
+
+    with table.errors_at(key), collect_duration_warnings() as warnings:
+        seconds = parse_duration_seconds(str(value), key, between=between)
+    for warning in warnings:  # Finding the line is too slow to do it for every duration.
+        warn_of_duration(f"{table.location(key)}: {warning}")
+    return seconds
 
 
 def sanitize_field(text: str) -> str:

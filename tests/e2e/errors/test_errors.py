@@ -46,7 +46,7 @@ class TestCommandLine:
             ("agent run --dev pump-7", ["there is no option --dev; did you mean --device?"]),
             ("--verbose agent run", ["there is no option --verbose"]),
             ("log", ["a subcommand is missing; use one of run"]),
-            ("demo --seconds soon", ["--seconds", "'soon' is not a valid duration; use 5 to 3600 seconds"]),
+            ("demo --seconds soon", ["--seconds", "'soon' is not a duration from 5s to 1h"]),
             ("demo 30", ["'30' is one argument too many"]),
             ("lake query --dir x --format xml y", ["--format is 'xml'; use one of table, csv, json"]),
             ("kafka run", ["--dir is missing", "`edgewater kafka run --help`"]),

@@ -17,6 +17,12 @@ from edgewater.system.clock import ManualClock
 from tests.support.fakes.replay_harness import Site
 
 
+def test_timeout_of_zero_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["agent", "replay", "data.csv", "--timeout-s", "0"])
+    assert "option --timeout-s: '0' is not a duration from 1ms to 1d" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     ("options", "part"),
     [
@@ -29,7 +35,6 @@ from tests.support.fakes.replay_harness import Site
         (["--time", "t", "--device", "x", "--speed", "-1"], "--speed is '-1'"),
         (["--time", "t", "--device", "x", "--speed", "nan"], "--speed is 'nan'"),
         (["--time", "t", "--device", "x", "--speed", "fast"], "above 0 (2 is twice as fast), or max"),
-        (["--time", "t", "--device", "x", "--timeout-s", "0"], "--timeout-s is '0'"),
         (["--time", "t", "--device", "x", "--timezone", "Europe/Berlln"], "did you mean Europe/Berlin"),
         (["--time", "t", "--device", "x", "--mqtt", "http://x"], "'http://x' is not mqtt://host:port"),
         (["--time", "t", "--device", "x", "--mqtt", "mqtt://u:secret@x:y"], "is not mqtt://host:port"),

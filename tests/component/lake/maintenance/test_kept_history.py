@@ -148,6 +148,6 @@ def test_invalid_period_is_refused_and_changes_nothing(
     open_commits(tmp_path, create=True).close()
     assert keep_files(tmp_path, "36h") == 0
     assert keep_files(tmp_path, period) != 0
-    assert "is not a period from 1h to 30d" in capsys.readouterr().err
+    assert "is not a duration from 1h to 30d" in capsys.readouterr().err
     assert keep_files(tmp_path) == 0
     assert capsys.readouterr().out == "replaced files are kept for 36 hours\n"

@@ -17,8 +17,9 @@ def test_enroll_prints_only_the_token_and_list_does_not_reveal_it(
     ca = str(tmp_path / "ca")
     assert main(["ca", "list", "--dir", ca]) == 1
     assert f"edgewater ca init --dir {ca}" in capsys.readouterr().err
-    assert main(["ca", "init", "--dir", ca, "--certificate-life", "1s"]) == 1
-    assert "use 10s to" in capsys.readouterr().err
+    with pytest.raises(SystemExit, match="2"):
+        main(["ca", "init", "--dir", ca, "--certificate-life", "1s"])
+    assert "is not a duration from 10s to 5y" in capsys.readouterr().err
     assert main(["ca", "init", "--dir", ca]) == 0
     capsys.readouterr()
     assert main(["enroll", "pump-7", "--ca", ca]) == 1
