@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.system.zone_rules import load_zone
+from edgewater_server.console.query_params import get_number_param
 
 from .document import CalendarRange, Dashboard
 from .selection import Selection
@@ -17,6 +17,7 @@ __all__ = ["View", "parse_view"]
 
 ROWS_DEFAULT = 12
 ROWS_MAX = 200
+_SECONDS = "a number of seconds"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +70,10 @@ def parse_view(params: Mapping[str, str], dashboard: Dashboard) -> View:
     if "from" in params or "to" in params:
         if "last" in params:
             raise RejectError("give either last=, or from= and to=")
-        end_s = _parse_seconds(params, "to")
-        return View(end_s - _parse_seconds(params, "from"), end_s, selection, rows)
+        end_s = get_number_param(params, "to", expected=_SECONDS)
+        return View(end_s - get_number_param(params, "from", expected=_SECONDS), end_s, selection, rows)
     if "last" in params:
-        return View(_parse_seconds(params, "last"), None, selection, rows)
+        return View(get_number_param(params, "last", expected=_SECONDS), None, selection, rows)
     return View(dashboard.last_s, None, selection, rows, calendar_range=dashboard.range or None)
 
 
@@ -84,14 +85,3 @@ def _parse_rows(text: str) -> int:
     if rows < 1:
         raise RejectError(f"rows={quote_value(text)} is not a positive whole number")
     return min(rows, ROWS_MAX)
-
-
-def _parse_seconds(params: Mapping[str, str], name: str) -> float:
-    text = params.get(name, "")
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
-    if not math.isfinite(seconds):
-        raise RejectError(f"{name}={quote_value(text)} is not a number of seconds")
-    return seconds

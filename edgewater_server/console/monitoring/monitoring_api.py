@@ -28,9 +28,10 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, JSONResponse, Response
 from starlette.routing import Route
 
-from edgewater.errors import RejectError, RetryError, quote_value
+from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater_server.console.devices.device_list import DeviceListCache
+from edgewater_server.console.query_params import get_number_param
 from edgewater_server.status.device_stats import collect_all_devices
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report_types import StatusReport
@@ -157,10 +158,4 @@ def _get_milliseconds_param(request: Request, name: str, default: float | None =
     # Grafana's alerting does not expand dashboard variables, and sends ${__interval_ms} literally.
     if default is not None and (not text or text.startswith("$")):
         return default
-    try:
-        value = float(text)
-    except ValueError:
-        value = math.nan
-    if not abs(value) < 1e15:
-        raise RejectError(f"{name}={quote_value(text)} is not a time in milliseconds")
-    return value
+    return get_number_param(request.query_params, name, expected="a time in milliseconds")
