@@ -59,6 +59,7 @@ ROUTES = {
     "GET /api/download": Audience.LIMITED,
     "GET /api/dashboard-export": Audience.VIEWER,
     "GET /api/job-columns": Audience.VIEWER,
+    "GET /api/job-names": Audience.VIEWER,
     "GET /api/tracebacks": Audience.VIEWER,
     "GET /api/calls": Audience.VIEWER,
     "GET /api/deployments": Audience.VIEWER,

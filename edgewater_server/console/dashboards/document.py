@@ -15,6 +15,7 @@ from .selection import Selection
 
 __all__ = [
     "LINES_MAX",
+    "NAME_CHARACTERS_MAX",
     "PANELS_MAX",
     "VERSION",
     "AlarmsPanel",
@@ -28,14 +29,16 @@ __all__ = [
     "TotalPanel",
     "ValuePanel",
     "decode_dashboard",
+    "get_row_name",
     "get_stream",
     "group_job_panels",
     "runs_user_sql",
 ]
 
-VERSION = 6
+VERSION = 7
 PANELS_MAX = 24
 LINES_MAX = 12
+NAME_CHARACTERS_MAX = 500
 
 CalendarRange = Literal["today", "yesterday", "this_month", "last_month"]
 
@@ -45,6 +48,8 @@ _SelectorText = Annotated[str, Meta(min_length=1)] | UnsetType
 """It is left out of a document that does not use it, because releases before version 3 refuse the key."""
 _Stream = Annotated[str, Meta(min_length=1, max_length=500)] | UnsetType
 """The table or view of a job. The panel's readings are then its columns."""
+_RowName = Annotated[str, Meta(min_length=1, max_length=NAME_CHARACTERS_MAX)] | UnsetType
+"""The value that a job's rows must have in their column `name`. Without it, a panel takes all rows."""
 
 
 class _Panel(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="kind"):
@@ -66,6 +71,7 @@ class ChartPanel(_Panel, frozen=True, tag="chart"):
     device: _Name = ""
     every: Literal["hour", "day", "month"] | UnsetType = UNSET
     stream: _Stream = UNSET
+    name: _RowName = UNSET
     adds_up: bool | UnsetType = UNSET
 
 
@@ -75,6 +81,7 @@ class ValuePanel(_Panel, frozen=True, tag="value"):
     reading: _Reading
     device: _Name = ""
     stream: _Stream = UNSET
+    name: _RowName = UNSET
 
 
 class GaugePanel(ValuePanel, frozen=True, tag="gauge"):
@@ -115,7 +122,7 @@ Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPane
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3, 4, 5, 6]
+    version: Literal[1, 2, 3, 4, 5, 6, 7]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     range: CalendarRange | UnsetType = UNSET
@@ -159,6 +166,13 @@ def get_stream(panel: Panel) -> str:
     return ""
 
 
+def get_row_name(panel: Panel) -> str | None:
+    """Return the `name` of the job's rows that the panel shows, or None if it takes all."""
+    if isinstance(panel, ChartPanel | ValuePanel):
+        return panel.name or None
+    return None
+
+
 def group_job_panels(dashboard: Dashboard) -> list[list[int]]:
     """Return, for each table or view of a job, the indexes of the panels that show it."""
     indexes: dict[str, list[int]] = {}
@@ -177,6 +191,8 @@ def _explain_stream_keys(panel: Panel) -> str:
     """Return why the keys about a job's results do not fit together, or ""."""
     adds_up = isinstance(panel, ChartPanel | TotalPanel) and panel.adds_up
     if not get_stream(panel):
+        if get_row_name(panel):
+            return "`name` chooses rows of a job, so it needs a `stream`; a panel's heading is its `title`"
         return "`adds_up` needs a `stream`, which is the table or view of a job" if adds_up else ""
 
     if isinstance(panel, StatePanel):
@@ -199,6 +215,8 @@ def _normalize_panel(index: int, panel: Panel) -> Panel:
 
 
 def _get_version(dashboard: Dashboard) -> int:
+    if any(map(get_row_name, dashboard.panels)):
+        return 7
     if dashboard.range or any(map(get_stream, dashboard.panels)):
         return 6
     if dashboard.shared:

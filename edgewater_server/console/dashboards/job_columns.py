@@ -1,9 +1,9 @@
 """List and query the columns of the jobs' tables and views that have `device` and `ts`.
 
 Guarantees: only names from the jobs' catalog are accepted. A view is a user's SQL, so it is bound and run in a confined
-query process. Rows are filtered by device and time before they are aggregated.
+query process. Rows are filtered by device, name and time before they are aggregated. All times are those of the page.
 
-Limits: a query returns at most BUCKETS_MAX buckets.
+Limits: a query returns at most BUCKETS_MAX buckets, or NAMES_MAX names.
 """
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
@@ -11,7 +11,7 @@ Limits: a query returns at most BUCKETS_MAX buckets.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -31,9 +31,14 @@ from lake.query.table_listing import ListedTable, list_tables
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = ["Bucket", "JobTable", "list_job_columns", "open_job_table"]
+from .document import NAME_CHARACTERS_MAX
+from .job_calendar import JobCalendar
+from .time_meaning import find_time_meaning
+
+__all__ = ["Bucket", "FileColumn", "JobTable", "list_job_columns", "list_job_names", "open_job_table"]
 
 BUCKETS_MAX = 100_000
+NAMES_MAX = 1000
 LIST_TIMEOUT_S = 20.0
 TEXT_CHARACTERS_MAX = 200
 _UNLISTED_COLUMNS = ("device", "function", UNSET_CLOCK, *POSITION_COLUMNS)
@@ -46,9 +51,20 @@ class Bucket(NamedTuple):
     first_at: float
     last_at: float
     last: float | str
+    names: list[str]
+    """The lowest and the highest `name` of the rows. They differ if the bucket mixes names."""
     sum: float | None = None
     min: float | None = None
     max: float | None = None
+
+
+class FileColumn(NamedTuple):
+    """A column of a download. It has the values of `column` for `devices` and `row_name`, where None stands for all."""
+
+    heading: str
+    column: str
+    devices: set[str] | None
+    row_name: str | None
 
 
 def list_job_columns(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
@@ -68,7 +84,13 @@ def list_job_columns(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
     return streams
 
 
-def open_job_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> JobTable | None:
+def list_job_names(snapshot: InternalSnapshot, stream: str) -> list[str]:
+    """Return the first NAMES_MAX values of the column `name` in a job's table or view."""
+    table = open_job_table(snapshot, stream, QueryLimits(LIST_TIMEOUT_S, MEMORY_BYTES), snapshot.timezone)
+    return [] if table is None else table.query_names()
+
+
+def open_job_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits, page_zone: str) -> JobTable | None:
     """Return a job's table or view, or None before its first row. Raise RejectError if panels cannot show it."""
     jobs = _get_jobs_by_table(snapshot)
     if name not in jobs:
@@ -86,15 +108,24 @@ def open_job_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -
             "add them, for example with `window_start AS ts`, or use an SQL panel"
         )
 
-    # If a query gives `ts` as a date, that day begins in the query's own zone.
-    zone = next((entry.timezone for entry in snapshot.catalog if entry.name == name and entry.query), None)
-    return JobTable(snapshot.with_timezone(zone), table, limits)
+    def find_schema(source: str) -> pa.Schema | None:
+        listed = tables if source == name else list_tables(snapshot, limits, only=[source], is_confined=True)
+        return listed[0].schema if listed else None
+
+    zone = next((entry.timezone for entry in snapshot.catalog if entry.name == name and entry.query), snapshot.timezone)
+    meaning = find_time_meaning(snapshot.catalog, name, zone, find_schema)
+    time_type = next(field.type for field in table.schema if field.name.lower() == "ts")
+    calendar = JobCalendar.create(meaning, time_type, zone, page_zone)
+    return JobTable(snapshot.with_timezone(zone), table, limits, calendar)
 
 
 class JobTable:
     """A table or view with `device` and `ts`. All of its queries together must end within `limits`."""
 
-    def __init__(self, snapshot: InternalSnapshot, table: ListedTable, limits: QueryLimits) -> None:
+    def __init__(
+        self, snapshot: InternalSnapshot, table: ListedTable, limits: QueryLimits, calendar: JobCalendar
+    ) -> None:
+        self.calendar = calendar
         self._snapshot = snapshot
         self._name = table.name
         self._schema = table.schema
@@ -109,27 +140,49 @@ class JobTable:
         """Raise RejectError if a panel cannot show the column."""
         self._select_cell(name, with_text=with_text)
 
-    def build_rows_sql(self, columns: Mapping[str, set[str] | None], start_s: int, end_s: int) -> str:
-        """Return a SELECT of `ts`, `device` and `columns`, which has the devices of each column, or None for all.
+    def check_row_name(self, row_name: str | None) -> None:
+        """Raise RejectError if a panel cannot choose rows by this name."""
+        if row_name is not None and not self._has_names:
+            raise RejectError(
+                f"{self._name} has no text column name, so the panel cannot choose {quote_value(row_name)}"
+            )
 
-        A cell of any other device is null, and a row without a value is left out.
+    @property
+    def _has_names(self) -> bool:
+        field = _find_field(self._schema, "name")
+        return field is not None and _is_text(field.type)
+
+    def query_names(self) -> list[str]:
+        if not self._has_names:
+            return []
+        rows = f"FROM {quote_identifier(self._name)} WHERE length(name::VARCHAR) BETWEEN 1 AND {NAME_CHARACTERS_MAX}"
+        sql = f"SELECT DISTINCT name::VARCHAR AS name {rows} ORDER BY ALL LIMIT {NAMES_MAX}"
+        return [row["name"] for row in self._run(sql, {})]
+
+    def build_rows_sql(self, columns: Sequence[FileColumn], start_s: int, end_s: int) -> str:
+        """Return a SELECT of `ts`, `device` and `columns`.
+
+        A cell of any other device or name than its column's is null, and a row without a value is left out.
         """
-        device_sets = [devices for devices in columns.values() if devices is not None]
+        device_sets = [column.devices for column in columns if column.devices is not None]
         all_devices = set[str]().union(*device_sets) if len(device_sets) == len(columns) else None
 
         is_date = any(field.name.lower() == "ts" and pa.types.is_date(field.type) for field in self._schema)
-        cells = ["ts AS ts" if is_date else "ts::TIMESTAMPTZ AS ts", "device::VARCHAR AS device"]
+        cells = ["ts AS ts" if is_date else f"{self.calendar.build_page_time()} AS ts", "device::VARCHAR AS device"]
         tests = []
-        for name, devices in columns.items():
-            cell, is_number = self._select_cell(name, with_text=True)
+        for column in columns:
+            cell, is_number = self._select_cell(column.column, with_text=True)
             is_shown = _build_value_test(cell, is_number=is_number)
-            if devices != all_devices:
-                is_shown += f" AND {_build_device_test(devices)}"
+            if column.devices != all_devices:
+                is_shown += f" AND {_build_device_test(column.devices)}"
+            if column.row_name is not None:
+                is_shown += f" AND {_build_name_test(column.row_name)}"
             tests.append(f"({is_shown})")
-            if name.lower() != "device":
-                cells.append(f"CASE WHEN {is_shown} THEN {cell} END AS {quote_identifier(name)}")
+            if column.column.lower() != "device":
+                cells.append(f"CASE WHEN {is_shown} THEN {cell} END AS {quote_identifier(column.heading)}")
 
-        rows = self._filter_rows(format_time(start_s), format_time(end_s), _build_device_test(all_devices))
+        start, end = (format_time(self.calendar.convert_bound(at_s)) for at_s in (start_s, end_s))
+        rows = self._filter_rows(start, end, _build_device_test(all_devices))
         return f"SELECT {', '.join(cells)} {rows} AND ({' OR '.join(tests)}) ORDER BY ALL"
 
     def _filter_rows(self, start: str, end: str, device_test: str) -> str:
@@ -140,16 +193,28 @@ class JobTable:
         return f"FROM {quote_identifier(self._name)} WHERE {' AND '.join(conditions)}"
 
     def query_buckets(
-        self, devices: Sequence[str] | None, names: Sequence[str], edges_s: Sequence[int], *, with_text: bool = False
+        self,
+        devices: Sequence[str] | None,
+        names: Sequence[str],
+        edges_s: Sequence[int],
+        *,
+        row_name: str | None,
+        with_text: bool = False,
     ) -> dict[tuple[str, str], list[Bucket]]:
         """Return the non-empty buckets between the sorted `edges_s`, in order, by device and column.
 
-        None stands for all devices. Raise RejectError if a column is missing or has another type, or if a view fails.
+        None stands for all devices, and for the rows of all names. Raise RejectError if a column is missing or has
+        another type, or if a view fails.
         """
-        sql = self._build_sql(names, edges_s, has_devices=devices is not None, with_text=with_text)
+        self.check_row_name(row_name)
+        source = self._filter_rows("$from", "$to", "device IS NOT NULL" if devices is None else "device IN $ids")
+        if row_name is not None:
+            source += f" AND {_build_name_test(row_name)}"
+
+        sql = self._build_sql(source, names, edges_s, with_text=with_text)
         parameters: dict[str, object] = {
-            "from": datetime.fromtimestamp(edges_s[0], UTC),
-            "to": datetime.fromtimestamp(edges_s[-1], UTC),
+            "from": datetime.fromtimestamp(self.calendar.convert_bound(edges_s[0]), UTC),
+            "to": datetime.fromtimestamp(self.calendar.convert_bound(edges_s[-1]), UTC),
         }
         if devices is not None:
             if not devices:
@@ -164,16 +229,17 @@ class JobTable:
                     buckets[row["device"], name].append(Bucket(row["start_s"], **figures))
         return dict(buckets)
 
-    def _build_sql(self, names: Sequence[str], edges_s: Sequence[int], *, has_devices: bool, with_text: bool) -> str:
-        cells = []
+    def _build_sql(self, source: str, names: Sequence[str], edges_s: Sequence[int], *, with_text: bool) -> str:
+        row_name = f"coalesce(left(name::VARCHAR, {NAME_CHARACTERS_MAX}), '')" if self._has_names else "''"
+        cells = [f"{row_name} AS row_name"]
         aggregates = []
         for index, name in enumerate(names):
             cell, is_number = self._select_cell(name, with_text=with_text)
             cells.append(f"{cell} AS cell_{index}")
             aggregates.append(f"{_build_figures(f'cell_{index}', is_number=is_number)} AS figures_{index}")
 
-        source = self._filter_rows("$from", "$to", "device IN $ids" if has_devices else "device IS NOT NULL")
-        rows = f"SELECT device AS device, epoch(ts::TIMESTAMPTZ) AS at_s, {', '.join(cells)} {source}"
+        at_s = f"epoch({self.calendar.build_page_time()})"
+        rows = f"SELECT device AS device, {at_s} AS at_s, {', '.join(cells)} {source}"
 
         starts_s = list(edges_s[:-1])
         starts = f"(SELECT unnest('{starts_s}'::BIGINT[]) AS start_s)"
@@ -217,6 +283,10 @@ def _build_device_test(devices: set[str] | None) -> str:
     return f"device IN ({', '.join(map(quote_literal, sorted(devices)))})"
 
 
+def _build_name_test(row_name: str) -> str:
+    return f"name = {quote_literal(row_name)}"
+
+
 def _build_figures(cell: str, *, is_number: bool) -> str:
     """Return the SQL of a struct with the fields of `Bucket`."""
     # The value decides between rows of the same time, so that a display does not flicker.
@@ -226,7 +296,8 @@ def _build_figures(cell: str, *, is_number: bool) -> str:
         figures |= {"sum": f"fsum({cell})", "min": f"min({cell})", "max": f"max({cell})"}
 
     fields = ", ".join(f"'{key}': {figure} FILTER ({has_value})" for key, figure in figures.items())
-    return f"{{{fields}}}"
+    names = f"[min(row_name) FILTER ({has_value}), max(row_name) FILTER ({has_value})]"
+    return f"{{{fields}, 'names': {names}}}"
 
 
 def _get_jobs_by_table(snapshot: InternalSnapshot) -> dict[str, str]:

@@ -1,8 +1,8 @@
 """Build the query that downloads what a saved dashboard's panels show of one table or view of a job.
 
-Guarantees: the result has `ts`, `device` and the panels' columns, and a column has values only for the devices of its
-panels. A panel with an unusable column shows nothing, and so adds nothing. The errors of `build_query()` and of its
-query may name tables and others' data, so the caller must conceal them.
+Guarantees: the result has `ts`, `device` and the panels' columns, and a column has values only for the devices and the
+`name` of its panels. A panel with an unusable column shows nothing, and so adds nothing. The errors of
+`build_query()` and of its query may name tables and others' data, so the caller must conceal them.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from lake.devices.selector import ALL
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
-from .document import ChartPanel, Dashboard, ValuePanel, get_stream
+from .document import ChartPanel, Dashboard, ValuePanel, get_row_name, get_stream
 from .fleet import Fleet
-from .job_columns import JobTable, open_job_table
+from .job_columns import FileColumn, JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices, shows_text
 from .view import parse_view
 
@@ -31,11 +31,12 @@ _TITLE_CHARACTERS_MAX = 150
 
 
 class JobQuery(NamedTuple):
-    """A query, the zone in which it must run, and what retention has taken from its period."""
+    """A query, the zone in which it must run, what retention has taken from its period, and any doubt about zones."""
 
     sql: str
     timezone: str
     note: str
+    warning: str
 
 
 class JobDownload:
@@ -61,26 +62,45 @@ class JobDownload:
     def build_query(self, snapshot: InternalSnapshot) -> JobQuery | None:
         """Return the query, or None if the table has no rows yet or no device is selected."""
         stream = get_stream(self._panels[0])
-        table = open_job_table(snapshot, stream, QueryLimits(TIMEOUT_S, MEMORY_BYTES, started_s=time.monotonic()))
+        limits = QueryLimits(TIMEOUT_S, MEMORY_BYTES, started_s=time.monotonic())
+        table = open_job_table(snapshot, stream, limits, self.timezone)
         if table is None or not (columns := self._choose_columns(table)):
             return None
 
-        note = explain_expired_rows(snapshot.with_timezone(self.timezone), stream, self.span[0])
-        return JobQuery(table.build_rows_sql(columns, *self.span), table.timezone, note)
+        note = explain_expired_rows(snapshot.with_timezone(self.timezone), table, stream, self.span[0])
+        warning = table.calendar.explain_zones(*self.span)
+        return JobQuery(table.build_rows_sql(columns, *self.span), table.timezone, note, warning)
 
-    def _choose_columns(self, table: JobTable) -> dict[str, set[str] | None]:
-        """Return the devices for which each column is shown. None stands for all."""
-        columns: dict[str, set[str] | None] = {}
-        spellings: dict[str, str] = {}
+    def _choose_columns(self, table: JobTable) -> list[FileColumn]:
+        """Return a column of the file for each column and `name` that the panels show."""
+        columns: dict[tuple[str, str | None], FileColumn] = {}
         for panel in _list_usable_panels(table, self._panels):
             devices = self._find_devices(table, panel)
             if devices == set():
                 continue
+
+            row_name = get_row_name(panel)
             for name in _list_names(panel):
-                column = spellings.setdefault(name.lower(), name)
-                others = columns.get(column, set())
-                columns[column] = None if devices is None or others is None else devices | others
-        return columns
+                key = name.lower(), row_name
+                if key not in columns:
+                    heading = self._choose_heading(panel, name, [*columns.values()])
+                    columns[key] = FileColumn(heading, name, devices, row_name)
+                else:
+                    others = columns[key].devices
+                    merged = None if devices is None or others is None else devices | others
+                    columns[key] = columns[key]._replace(devices=merged)
+        return [*columns.values()]
+
+    def _choose_heading(self, panel: _JobPanel, column: str, earlier: list[FileColumn]) -> str:
+        if not panel.name:
+            return column
+
+        # A limited viewer sees the panel's title, but not the name, which can be a person's.
+        label = panel.name if self.fleet.visible is None else panel.title
+        heading = f"{column} ({label})"
+        if not label or any(other.heading.lower() == heading.lower() for other in earlier):
+            return f"{column} ({len(earlier) + 1})"
+        return heading
 
     def _find_devices(self, table: JobTable, panel: _JobPanel) -> set[str] | None:
         selector = (panel.selection or self._view.selection).to_selector()
@@ -90,7 +110,9 @@ class JobDownload:
             return None
 
         # A pattern also matches devices that only the job's rows name.
-        buckets = table.query_buckets(None, _list_names(panel), self.span, with_text=shows_text(panel))
+        buckets = table.query_buckets(
+            None, _list_names(panel), self.span, row_name=get_row_name(panel), with_text=shows_text(panel)
+        )
         return {device for device, _ in buckets if self.fleet.is_selected(selector, device)}
 
 
@@ -118,6 +140,7 @@ def _list_usable_panels(table: JobTable, panels: list[_JobPanel]) -> list[_JobPa
     errors = []
     for panel in panels:
         try:
+            table.check_row_name(get_row_name(panel))
             for name in _list_names(panel):
                 table.check_column(name, with_text=shows_text(panel))
         except RejectError as error:

@@ -1,7 +1,7 @@
 """Compute a chart, value, gauge or total of a job's column, in the shapes that the panels of readings have.
 
-Guarantees: only a column that `adds_up` is summed, and nothing is averaged. The answer names no table to a limited
-viewer, but an error may, so the caller must conceal it.
+Guarantees: only a column that `adds_up` is summed, and nothing is averaged. The answer names no table and no
+`name` of a row to a limited viewer, but an error may, so the caller must conceal it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from edgewater.errors import quote_value
 from edgewater_server.console.reading_kinds.counters import INTERVALS, choose_bar_width, round_use
 from edgewater_server.console.reading_kinds.periods import Period, Window, list_windows
 from lake.devices.selector import Selector
@@ -20,7 +21,7 @@ from lake.query.engine import QueryLimits
 from lake.query.expiry_notes import list_inputs
 
 from .current_values import describe_closest_alarm, is_alarm_about, query_open_alarms
-from .document import LINES_MAX, ChartPanel, GaugePanel, TotalPanel, ValuePanel, get_stream
+from .document import LINES_MAX, ChartPanel, GaugePanel, TotalPanel, ValuePanel, get_row_name, get_stream
 from .fleet import Fleet
 from .job_columns import Bucket, JobTable, open_job_table
 from .urgency import Candidate, Urgency, choose_most_urgent, compare_with_limits, count_urgent, measure_excess
@@ -30,6 +31,8 @@ __all__ = ["JobPanelReader", "TimeGrid", "explain_expired_rows", "list_queried_d
 
 _Column = tuple[str, str]
 """A device and the name of a column."""
+_Series = tuple[dict[str, Any], list[Bucket]]
+"""The description of a device's column, and its buckets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,13 +58,14 @@ class JobPanelReader:
         self._grid = grid
         self._panel = panel
         self._stream = get_stream(panel)
+        self._row_name = get_row_name(panel)
         self._selector: Selector = (panel.selection or view.selection).to_selector()
         self._alarms: dict[str, list[dict[str, Any]]] = defaultdict(list)
 
     def read(self, limits: QueryLimits) -> dict[str, Any]:
         """Return the panel's data. Raise RejectError if its table cannot be shown or read."""
         panel = self._panel
-        table = open_job_table(self._snapshot, self._stream, limits)
+        table = open_job_table(self._snapshot, self._stream, limits, self._local_snapshot.timezone)
         if table is None:
             key = "lines" if isinstance(panel, ChartPanel) else "values"
             return {key: [], "more": 0, "urgent": 0, "note": "There are no results yet."}
@@ -75,17 +79,21 @@ class JobPanelReader:
     def _read_values(self, table: JobTable, panel: ValuePanel) -> dict[str, Any]:
         span = self._grid.start_s, self._grid.end_s
         devices = list_queried_devices(self._fleet, self._selector)
-        buckets = table.query_buckets(devices, [panel.reading], span, with_text=shows_text(panel))
+        buckets = table.query_buckets(
+            devices, [panel.reading], span, row_name=self._row_name, with_text=shows_text(panel)
+        )
         candidates = self._list_candidates(buckets, [panel.reading])
 
         values = []
+        series = []
         for candidate in choose_most_urgent(candidates, self._view.rows):
             (bucket,) = buckets[candidate.device, candidate.name]
             value = self._describe_value(candidate, bucket)
+            series.append((value, [bucket]))
             if isinstance(panel, TotalPanel):
                 value |= {"use": _describe_sum([bucket]), "first_at": bucket.first_at}
             values.append(value)
-        return {"values": values, **self._describe_cut(candidates, self._view.rows)}
+        return {"values": values, **self._describe_cut(table, candidates, series)}
 
     def _describe_value(self, candidate: Candidate, bucket: Bucket) -> dict[str, Any]:
         column = self._fleet.describe_reading(candidate.device, candidate.name, self._stream)
@@ -102,20 +110,20 @@ class JobPanelReader:
             starts_s = [grid.start_s, *range(second_start_s, grid.end_s, grid.step_s)]
             series, candidates = self._query_series(table, panel, starts_s)
             lines = [column | _describe_line(buckets) for column, buckets in series]
-            return {"lines": lines, **self._describe_cut(candidates, LINES_MAX)}
+            return {"lines": lines, **self._describe_cut(table, candidates, series)}
 
-        width = choose_bar_width(grid.end_s - grid.start_s, panel.every or "")
+        width = _choose_width(table, grid, panel)
         # The windows go on after now, because a forecast has rows there.
         windows = list_windows(self._local_snapshot, Period(grid.start_s, grid.end_s, is_open=False), INTERVALS[width])
         series, candidates = self._query_series(table, panel, [int(window.start_s) for window in windows])
         counters = [
             {**column, "every": width, **_describe_bars(buckets, windows, grid.now_s)} for column, buckets in series
         ]
-        return {"lines": [], "counters": counters, **self._describe_cut(candidates, LINES_MAX)}
+        return {"lines": [], "counters": counters, **self._describe_cut(table, candidates, series)}
 
     def _query_series(
         self, table: JobTable, panel: ChartPanel, starts_s: Sequence[int]
-    ) -> tuple[list[tuple[dict[str, Any], list[Bucket]]], list[Candidate]]:
+    ) -> tuple[list[_Series], list[Candidate]]:
         """Return the description and the buckets of each column for which the chart has room, and all candidates."""
         names = list(dict.fromkeys(panel.readings))
         devices = list_queried_devices(self._fleet, self._selector)
@@ -123,11 +131,13 @@ class JobPanelReader:
 
         # Among many devices, one bucket each is enough to choose those whose details are read.
         has_many = devices is None or len(devices) > LINES_MAX
-        buckets = table.query_buckets(devices, names, [edges_s[0], edges_s[-1]] if has_many else edges_s)
+        first_edges_s = [edges_s[0], edges_s[-1]] if has_many else edges_s
+        buckets = table.query_buckets(devices, names, first_edges_s, row_name=self._row_name)
         candidates = self._list_candidates(buckets, names)
         chosen = [(item.device, item.name) for item in choose_most_urgent(candidates, LINES_MAX)]
         if has_many:
-            buckets = table.query_buckets(sorted({device for device, _ in chosen}), names, edges_s)
+            chosen_devices = sorted({device for device, _ in chosen})
+            buckets = table.query_buckets(chosen_devices, names, edges_s, row_name=self._row_name)
 
         describe = self._fleet.describe_reading
         series = [(describe(*column, self._stream), buckets[column]) for column in chosen if column in buckets]
@@ -153,11 +163,48 @@ class JobPanelReader:
             return Candidate(device, name, Urgency.OUT_OF_LIMITS, excess)
         return Candidate(device, name, Urgency.OTHER_ALARM if alarms else Urgency.NONE)
 
-    def _describe_cut(self, candidates: Sequence[Candidate], shown_max: int) -> dict[str, Any]:
-        note = explain_expired_rows(self._local_snapshot, self._stream, self._grid.start_s)
-        if not candidates and self._fleet.visible is None:
-            note = f"{self._fleet.explain(self._panel.selection)} {note}".strip()
-        return {"more": len(candidates[shown_max:]), "urgent": count_urgent(candidates), "note": note}
+    def _describe_cut(
+        self, table: JobTable, candidates: Sequence[Candidate], series: Sequence[_Series]
+    ) -> dict[str, Any]:
+        notes = [
+            "" if candidates else self._explain_empty(),
+            self._explain_mixed_names(series),
+            explain_expired_rows(self._local_snapshot, table, self._stream, self._grid.start_s),
+            table.calendar.explain_zones(self._grid.start_s, self._grid.end_s),
+        ]
+        note = " ".join(filter(None, notes))
+        return {"more": len(candidates) - len(series), "urgent": count_urgent(candidates), "note": note}
+
+    def _explain_empty(self) -> str:
+        if self._fleet.visible is not None:
+            return ""  # The explanations quote the panel's selector and name.
+        if explanation := self._fleet.explain(self._panel.selection):
+            return explanation
+        if self._row_name is None:
+            return ""
+        return f"No value of these devices in this time range has the name {quote_value(self._row_name)}."
+
+    def _explain_mixed_names(self, series: Sequence[_Series]) -> str:
+        for column, buckets in series:
+            names = {name for bucket in buckets for name in bucket.names}
+            if len(names) == 1 or column["name"].lower() == "name":
+                continue
+            if self._fleet.visible is not None:
+                return "This combines several kinds of entries."  # A name can be a person's.
+            return (
+                f"This mixes rows of several names, such as {quote_value(min(names))} and {quote_value(max(names))}. "
+                "The panel can choose one."
+            )
+        return ""
+
+
+def _choose_width(table: JobTable, grid: TimeGrid, panel: ChartPanel) -> str:
+    """Return the period of a bar. Unless the panel sets it, it is no shorter than the period of a row."""
+    width = choose_bar_width(grid.end_s - grid.start_s, panel.every or "")
+    meaning = table.calendar.meaning
+    if panel.every or not meaning.has_days:
+        return width
+    return "month" if meaning.has_months or width == "month" else "day"
 
 
 def list_queried_devices(fleet: Fleet, selector: Selector) -> list[str] | None:
@@ -174,10 +221,10 @@ def shows_text(panel: ChartPanel | ValuePanel) -> bool:
     return not isinstance(panel, ChartPanel | GaugePanel | TotalPanel)
 
 
-def explain_expired_rows(snapshot: InternalSnapshot, stream: str, start_s: int) -> str:
+def explain_expired_rows(snapshot: InternalSnapshot, table: JobTable, stream: str, start_s: int) -> str:
     """Return what retention has taken from a job's table or view since `start_s`, without naming it, or ""."""
-    complete_from_s = max(find_complete_from_s(snapshot, table) for table in list_inputs(snapshot, stream))
-    if start_s >= complete_from_s:
+    complete_from_s = max(find_complete_from_s(snapshot, source) for source in list_inputs(snapshot, stream))
+    if table.calendar.convert_bound(start_s) >= complete_from_s:
         return ""
     return f"Rows before {format_local_time(snapshot, complete_from_s)} have expired, and may be missing."
 

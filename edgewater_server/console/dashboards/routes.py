@@ -8,6 +8,7 @@
                                    see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone
     GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
     GET  /api/job-columns          the jobs' tables and views that panels can show, with their columns
+    GET  /api/job-names            the values of the column `name` in one of them; ?stream=
     GET  /api/current-values       the values that the overview shows; see fleet_summary.py
     POST /api/dashboard-preview    the same for the unsaved {"dashboard": ...}
     POST /api/do/save-dashboard    create or import {"dashboard": ...}, or replace it if "id" and "revision" are given
@@ -106,6 +107,7 @@ def list_dashboard_routes(
         ("GET", "/api/dashboard-data", api.get_data),
         ("GET", "/api/selection", api.get_selection),
         ("GET", "/api/job-columns", api.get_job_columns),
+        ("GET", "/api/job-names", api.get_job_names),
         ("GET", "/api/current-values", api.get_current_values),
         ("POST", "/api/dashboard-preview", api.post_preview),
         ("POST", "/api/do/save-dashboard", api.post_save),
@@ -205,6 +207,17 @@ class _DashboardApi:
 
         # Binding a view may be slow, so it must not take the threads that open dashboards.
         return _respond(await self._pacer.get_answer("job columns", "job columns", compute, "sql", None))
+
+    async def get_job_names(self, request: DashboardRequest) -> DashboardResponse:
+        stream = request.params.get("stream", "")
+
+        def compute() -> dict[str, Any]:
+            snapshot = self._newest()
+            from .job_columns import list_job_names
+
+            return {"names": list_job_names(snapshot, stream)}
+
+        return _respond(await self._pacer.get_answer("job names", ("job names", stream), compute, "sql", None))
 
     async def get_current_values(self, request: DashboardRequest) -> DashboardResponse:
         def compute() -> dict[str, Any]:

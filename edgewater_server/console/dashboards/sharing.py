@@ -42,11 +42,11 @@ def _is_shown(panel: Panel, fleet: Fleet) -> bool:
 
 
 def hide_selectors(dashboard: Dashboard) -> Dashboard:
-    """Return a reduced dashboard as it is sent to the viewer, without selectors and the names of tables."""
+    """Return a reduced dashboard as it is sent to the viewer, without selectors and the names of tables and rows."""
     return replace(dashboard, panels=tuple(map(_hide_selector, dashboard.panels)))
 
 
 def _hide_selector(panel: Panel) -> Panel:
     if isinstance(panel, ChartPanel | ValuePanel):
-        return replace(panel, device="", devices=UNSET, stream=UNSET)
+        return replace(panel, device="", devices=UNSET, stream=UNSET, name=UNSET)
     return replace(panel, devices=UNSET)

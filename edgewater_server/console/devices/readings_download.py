@@ -122,7 +122,7 @@ def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str
         if query is not None:
             file = _write_file(snapshot.with_timezone(query.timezone), query.sql, suffix, request.timezone)
             stem = _name_file(request.title, request.span[0], request.timezone)
-            return Download(file, stem, suffix, _MEDIA_TYPES[suffix], query.note)
+            return Download(file, stem, suffix, _MEDIA_TYPES[suffix], query.note, query.warning)
     except RejectError as error:
         if request.fleet.visible is None or isinstance(error, DownloadTooLargeError | QueryTimeoutError):
             raise

@@ -23,11 +23,13 @@ class Download(NamedTuple):
     suffix: str
     media_type: str
     note: str
+    warning: str = ""
+    """Anything else that the user should know about the file, in ASCII."""
 
     def build_headers(self) -> dict[str, str]:
         # The name stays with a file that is passed on.
         name = f"{self.stem}{'-partly-expired' if self.note else ''}.{self.suffix}"
         headers = {"content-disposition": f'attachment; filename="{name}"'}
-        if self.note:
-            headers["edgewater-note"] = self.note
+        if self.note or self.warning:
+            headers["edgewater-note"] = f"{self.note} {self.warning}".strip()
         return headers

@@ -6,6 +6,7 @@ import csv
 import io
 import math
 from datetime import timedelta
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pytest
@@ -38,8 +39,10 @@ TRIPS = [
 VIEWS = {
     "daily": 'SELECT device, ts::DATE AS ts, count(*) AS "=trips" FROM trips GROUP BY ALL',
     "broken": "SELECT device, ts, (SELECT min(device) FROM trips)::DOUBLE AS cost FROM trips",
+    "drivers": "SELECT if(cost IN (4, 5), 'elm-1', 'oak-1') AS device, ts, driver AS name, cost FROM trips",
 }
 COST = {"kind": "total", "stream": "trips", "reading": "cost", "adds_up": True}
+BY_DRIVER = COST | {"stream": "drivers"}
 PANELS = [
     COST,
     {"kind": "value", "stream": "daily", "reading": "=trips"},
@@ -107,8 +110,8 @@ def test_operator_gets_the_chosen_devices_and_those_that_a_panel_names(download,
     assert [row[1] for row in rows if row[4]] == ["elm-1"]
 
 
-def test_days_of_a_view_begin_in_its_own_zone_as_in_the_panel(download):
-    midnight_s = NOON.replace(hour=0).timestamp()
+def test_days_of_a_view_begin_at_midnight_on_the_page_as_in_the_panel(download):
+    midnight_s = NOON.replace(hour=0, tzinfo=ZoneInfo("America/New_York")).timestamp()
     view = {"from": midnight_s, "to": midnight_s + 60, "zone": "America/New_York"}
     header, *rows = read_rows(download("oak", panel=1, **view))
     assert header[2:] == ["'=trips"]
@@ -146,3 +149,54 @@ def test_file_says_that_rows_have_expired_without_naming_the_table(download, mon
     headers = download("oak").headers
     assert "partly-expired" in headers["content-disposition"]
     assert headers["edgewater-note"].startswith("Rows before 2024-03-15 12:01")
+
+
+def read_panels(page, user, dashboard):
+    answer = get(page, user, "dashboard-data", id=dashboard)
+    assert answer.status_code == 200, answer.text
+    return answer.text, answer.json()["panels"]
+
+
+def list_totals(panel):
+    return {value["device"]: value["use"]["total"] for value in panel["values"]}
+
+
+def test_panel_takes_the_rows_of_its_name_and_says_when_it_mixes_several(page):
+    shared = share(page, [BY_DRIVER, BY_DRIVER | {"name": "Ben"}, BY_DRIVER | {"name": "O'Neil"}], version=7)
+    _, (mixed, chosen, unmatched) = read_panels(page, "anna", shared)
+    assert (list_totals(mixed), list_totals(chosen)) == ({"oak-1": 5, "elm-1": 9}, {"oak-1": 3})
+    assert "such as 'Eve' and 'Uma'" in mixed["note"]
+    assert chosen["note"] == ""
+    assert "O'Neil" in unmatched["note"]
+
+    text, (mixed, chosen, _) = read_panels(page, "oak", shared)
+    assert (list_totals(mixed), list_totals(chosen)) == ({"oak-1": 5}, {"oak-1": 3})
+    assert "several kinds" in mixed["note"]
+    assert [name for name in ("=1+1", "Ben", "Eve", "Neil") if name in text] == []
+
+
+def test_file_has_a_column_for_each_chosen_name_which_a_customer_does_not_learn(page):
+    chosen = [BY_DRIVER | {"name": "Ben", "title": "Van"}, BY_DRIVER | {"name": "Eve"}, COST | {"name": "Ben"}]
+    shared = share(page, chosen, version=7)
+
+    header, *rows = read_rows(get(page, "anna", "download", dashboard=shared))
+    assert header[1:] == ["device", "cost (Ben)", "cost (Eve)"]
+    assert [row[1:] for row in rows] == [["oak-1", "3", ""], ["elm-1", "", "4"]]
+
+    header, *rows = read_rows(get(page, "oak", "download", dashboard=shared))
+    assert header[1:] == ["device", "cost (Van)", "cost (2)"]
+    assert [row[1:] for row in rows] == [["oak-1", "3", ""]]
+
+    assert "has no text column name" in get(page, "anna", "download", dashboard=shared, panel=2).json()["error"]
+
+
+def test_only_operators_can_list_the_names(page):
+    assert get(page, "anna", "job-names", stream="drivers").json()["names"] == [
+        "=1+1",
+        "Ben",
+        "Eve",
+        "Uma",
+        "early",
+        "late",
+    ]
+    assert get(page, "oak", "job-names", stream="drivers").status_code == 403

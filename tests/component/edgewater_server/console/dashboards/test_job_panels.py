@@ -130,7 +130,7 @@ def test_values_and_lines_are_rows_of_the_range_and_never_means(snapshot: Intern
     last_s = max(OCTOBER)
     values = [(item["value"], item["at"]) for result in results for item in result["values"]]
     assert values == [(OCTOBER[last_s], last_s), ("night", last_s), (1, last_s)]
-    assert dated["values"][0]["at"] == datetime(2025, 10, 31, tzinfo=UTC).timestamp()  # The view runs in UTC.
+    assert dated["values"][0]["at"] == datetime(2025, 10, 31, tzinfo=ZONE).timestamp()  # The view runs in UTC.
 
     (line,) = chart["lines"]
     assert 300 < len(line["at"]) < len(OCTOBER)

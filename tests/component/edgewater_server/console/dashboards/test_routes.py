@@ -139,7 +139,7 @@ def test_shared_answer_is_not_used_for_another_revision_or_selection(page: TestC
 
 
 def test_dashboard_of_a_newer_release_can_be_exported_and_deleted_but_not_overwritten(page, tmp_path) -> None:
-    newer = {"version": 7, "name": "Later", "pages": []}
+    newer = {"version": 8, "name": "Later", "pages": []}
     row = {"id": "a", "revision": 1, "changed_at": "2026-01-01T00:00:00+00:00", "changed_by": "ben", "name": "Later"}
     rows = pa.Table.from_pylist([{**row, "document": json.dumps(newer)}], store.SCHEMA)
     with lake.open(tmp_path / "lake") as opened:

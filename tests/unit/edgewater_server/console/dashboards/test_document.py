@@ -16,7 +16,7 @@ from tests.repository.sources import ROOT
 SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
-@pytest.mark.parametrize("version", [1, 2, 3, 4, 5, 6])
+@pytest.mark.parametrize("version", [1, 2, 3, 4, 5, 6, 7])
 def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
     assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
@@ -25,7 +25,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"version": 7, "theme": "dark"}, "has version 7, and this release reads up to 6; upgrade"),
+        ({"version": 8, "theme": "dark"}, "has version 8, and this release reads up to 7; upgrade"),
         ({"version": 0}, "version"),
         ({"name": " "}, "needs a name"),
         ({"last_s": 0}, "last_s"),
@@ -38,6 +38,7 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
         ({"panels": [{"kind": "total", "stream": "costs", "reading": "cost"}]}, r"needs .*adds_up.*panels\[0\]"),
         ({"panels": [{"kind": "chart", "stream": "cop", "readings": ["cop"], "every": "day"}]}, "needs .*adds_up"),
         ({"panels": [{"kind": "total", "reading": "cost", "adds_up": True}]}, "needs a `stream`"),
+        ({"panels": [{"kind": "value", "reading": "kwh", "name": "heat"}]}, "`name` .* needs a `stream`"),
         ({"panels": [{"kind": "state", "stream": "costs", "reading": "tariff"}]}, "a state cannot"),
         ({"theme": "dark"}, "unknown field `theme`"),
         ({"panels": [{"kind": "map"}]}, r"panels\[0\].kind"),
