@@ -291,6 +291,7 @@ declare namespace Api {
     readings?: string[];
     reading?: string;
     stream?: string;
+    name?: string;
     adds_up?: boolean;
     every?: string;
     min?: number | null;

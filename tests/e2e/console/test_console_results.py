@@ -2,11 +2,13 @@
 
 import json
 import time
-from datetime import datetime
+from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 
+import pyarrow as pa
 import pytest
 
+from edgewater_server.alarms.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.users import ConsoleUsers, set_password
 from edgewater_server.console.dashboards import pacing
@@ -152,6 +154,47 @@ def test_editing_on_a_phone_keeps_the_source_and_drops_the_keys_that_no_longer_a
     saved = save(browser, stack)
     assert (saved.get("range"), saved["last_s"]) == (None, 8 * 3600)
     assert [saved["panels"][0].get(key) for key in ("stream", "adds_up", "every")] == ["costs", None, None]
+
+
+def test_editor_offers_the_names_of_a_table_that_mixes_readings(browser, stack):
+    write_points(stack.directory, "oakfield-pump", "heat", [(parse_time("2025-04-02 12:00"), 7)])
+    with open_commits(stack.directory / "lake") as commits:
+        register_job(commits, build_job("meters", "view", amounts="SELECT device, name, ts, value FROM readings"))
+
+    browser.open(f"{stack.url}/dashboard.html", width=LAPTOP[0], height=LAPTOP[1])
+    browser.until("document.activeElement.id === 'name'")
+    browser.ask("Input.insertText", text="Heat")
+    start_panel(browser, "Total", "amounts (job meters)", "value")
+    click(browser, "#adds-up")
+    wait_for_text(browser, ".preview", "several names")
+    wait_for_text(browser, "#row-name", "heat")
+    select_option(browser, "#row-name", "heat")
+    browser.until("$('.preview .digits')?.textContent === '7'")
+
+    click(browser, "#panel-form .main")
+    assert save(browser, stack)["panels"][0]["name"] == "heat"
+
+
+def test_means_missing_rows_and_alarms_do_not_pass_for_something_else(browser, stack):
+    since = datetime.fromtimestamp(time.time(), UTC)
+    alarm = {"alarm": 1, "rule": "overload", "severity": "critical", "text": "[critical] too much", "state": "raised"}
+    alarm |= {"device": "oakfield-pump", "reading": "kwh", "since": since, "changed_at": since}
+    with open_commits(stack.directory / "lake") as commits:
+        commits.write({ALARMS: pa.Table.from_pylist([alarm], SCHEMA)})
+    bars = {"kind": "chart", "stream": "costs", "readings": ["cost"], "adds_up": True}
+    dashboard = create(stack, bars, {"kind": "chart", "readings": ["kwh"]}, COST, {"kind": "alarms"})
+
+    open_dashboard(browser, stack, f"{dashboard}&last={90 * 86_400}")
+    assert list_texts(browser, ".legend .mean") == ["6 h mean"] * 2
+    assert list_texts(browser, ".about .alarm") == []
+    assert list_texts(browser, ".alarms a > bdi, .alarms strong") == ["too much"]
+
+    # The first third of the range has no rows. Only grid lines and the mark on the axis cross it.
+    painted_share = """(({ width, height }, context) => {
+        const pixels = context.getImageData(width / 5, 0, width / 10, height).data;
+        return pixels.filter((value, index) => index % 4 === 3 && value).length / (pixels.length / 4);
+    })($('canvas'), $('canvas').getContext('2d'))"""
+    assert 0 < browser.value(painted_share) < 0.25
 
 
 def test_wall_display_of_today_starts_again_at_midnight_in_the_zone_of_the_site(browser, stack, monkeypatch):

@@ -62,8 +62,10 @@ function getTab(alarm) {
 /** @param {Api.Alarm} alarm */
 function alarmLink({ device, site, state, severity, rule, text }) {
   const siteUrl = site ? buildUrl("devices.html", { q: site }) : "./";
-  const link = html`<a href=${device ? getDeviceUrl(device) : siteUrl}>${alarmText({ rule, text })}</a>`;
-  return html`<span class="line">${state === "raised" && severityMark(severity)}${link}</span>`;
+  const isOpen = state === "raised";
+  const content = alarmText({ rule, text, severity: isOpen ? severity : null });
+  const link = html`<a href=${device ? getDeviceUrl(device) : siteUrl}>${content}</a>`;
+  return html`<span class="line">${isOpen && severityMark(severity)}${link}</span>`;
 }
 
 /** @param {Api.Alarm} alarm */

@@ -10,18 +10,12 @@ import { clamp, formatFixed, formatValue } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { Plot, swatch } from "../shared/plot.js";
 import { html, useLayoutEffect, useMemo, useState } from "../shared/preact.js";
-import {
-  describeRange,
-  getRefreshInterval,
-  getShortfall,
-  RangePicker,
-  resolveNow,
-  zoomTo,
-} from "../shared/range_picker.js";
+import { describeRange, getShortfall, RangePicker, resolveNow, zoomTo } from "../shared/range_picker.js";
+import { explainChart, getRefreshInterval } from "../shared/reading_charts.js";
 import { listDeviceDelays, useOverview } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
-import { explainChart, zone } from "../shared/time.js";
+import { zone } from "../shared/time.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 

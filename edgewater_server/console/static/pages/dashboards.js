@@ -3,8 +3,9 @@
 import { get, submit } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
 import { Confirmation } from "../shared/confirmation.js";
-import { Button, ErrorNotice, handleFiles } from "../shared/controls.js";
+import { Button, ErrorNotice } from "../shared/controls.js";
 import { nameCopy } from "../shared/dashboard_editing.js";
+import { handleFiles } from "../shared/files.js";
 import { useRequest } from "../shared/hooks.js";
 import { attempt, showToast } from "../shared/messages.js";
 import { countOf } from "../shared/numbers.js";

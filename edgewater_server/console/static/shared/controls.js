@@ -121,17 +121,6 @@ export function handleValue(handle) {
 }
 
 /**
- * Return a handler for a file input that passes its files to `handle`. The same file can be chosen again.
- * @param {(files: File[]) => void} handle
- */
-export function handleFiles(handle) {
-  return (/** @type {InputEventOf<HTMLInputElement>} */ { currentTarget: input }) => {
-    handle([...(input.files ?? [])]);
-    input.value = "";
-  };
-}
-
-/**
  * Move the focus among `stops` if the key is the up or the down arrow.
  * @param {KeyboardEvent} event
  * @param {Iterable<Element>} stops

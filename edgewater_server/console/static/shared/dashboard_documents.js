@@ -23,18 +23,19 @@ export function getSavedRange({ range, last_s: lastS }) {
 }
 
 /** @param {Api.Panel} panel */
-export function getPanelTitle({ title, kind, readings, reading }) {
+export function getPanelTitle({ title, kind, readings, reading, name }) {
+  const subject = [readings?.join(", ") ?? reading, name && `(${name})`].filter(Boolean).join(" ");
   if (kind === "total") {
-    return title || `${reading} in this time range`;
+    return title || `${subject} in this time range`;
   }
-  return title || readings?.join(", ") || reading || (kind === "sql" ? "Query" : "Open alarms");
+  return title || subject || (kind === "sql" ? "Query" : "Open alarms");
 }
 
 /**
  * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
  * @param {Api.Panel} panel
  */
-export function getDataKey({ kind, readings, reading, stream, adds_up: addsUp, device, devices, sql, every }) {
-  const source = { readings, reading, stream, adds_up: addsUp };
+export function getDataKey({ kind, readings, reading, stream, name, adds_up: addsUp, device, devices, sql, every }) {
+  const source = { readings, reading, stream, name, adds_up: addsUp };
   return JSON.stringify({ kind, ...source, device: device || undefined, devices, sql, every });
 }

@@ -114,11 +114,6 @@ export function formatDuration(seconds) {
   return hours < 48 ? `${hours} h` : `${formatFixed(hours / 24)} days`;
 }
 
-/** @param {number} bytes */
-export function formatSize(bytes) {
-  return bytes < 1e6 ? `${formatFixed(Math.ceil(bytes / 1e3))} kB` : `${formatRate(bytes / 1e6)} MB`;
-}
-
 /**
  * @param {number} number
  * @param {number} low

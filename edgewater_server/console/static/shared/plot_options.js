@@ -210,7 +210,7 @@ function getValueRange({ lines, limits = [], includesLimits, isBars }, dataMin, 
 export function buildPlotOptions(getData, scale) {
   const colours = getData().lines.map((line) => readColour(describeStyle(line.style).colourName));
   const alarmColour = readColour("bad");
-  const unknownColour = `${readColour("edge")}30`;
+  const unknownColour = readColour("edge");
   const guessColour = readColour("warn");
   const pixel = scale * devicePixelRatio;
 

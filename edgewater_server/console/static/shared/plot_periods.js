@@ -10,6 +10,7 @@ const PALE_ALPHA = 0.4;
 /** Above the highest bar, the dot and its gap fill the padding of the plot. */
 const DOT_RADIUS = 3;
 const DOT_GAP = 2;
+const UNKNOWN_MARK_HEIGHT = 3;
 
 /** @param {Period} period */
 function hasUnknownTime({ quality }) {
@@ -31,8 +32,9 @@ export function drawBars(chart, periods, pen, place) {
     const width = (room * BAR_SHARE) / place.count;
     const left = start + (room * (1 - BAR_SHARE)) / 2 + place.index * width;
     if (hasUnknownTime(period)) {
+      // The mark is below the plot, where it cannot be taken for a value.
       ctx.fillStyle = pen.unknownColour;
-      ctx.fillRect(left, bbox.top, width, bbox.height);
+      ctx.fillRect(left, bbox.top + bbox.height + pen.pixel, width, UNKNOWN_MARK_HEIGHT * pen.pixel);
     }
     if (period.value == null) {
       continue;
@@ -79,7 +81,7 @@ export function drawSteps(chart, periods, pen) {
     const left = Math.round(chart.valToPos(period.from, "x", true));
     const right = Math.round(chart.valToPos(period.to, "x", true));
     if (hasUnknownTime(period)) {
-      ctx.fillStyle = pen.unknownColour;
+      ctx.fillStyle = `${pen.unknownColour}30`;
       ctx.fillRect(left, bbox.top, right - left, bbox.height);
     }
     if (period.value == null) {

@@ -3,7 +3,6 @@
 import { fromWallClock, toWallClock } from "./calendar.js";
 import { Button, Choice, Dialog, GuardedButton, handleSubmit, handleValue } from "./controls.js";
 import { useWindowEvent } from "./hooks.js";
-import { clamp } from "./numbers.js";
 import { html, useState } from "./preact.js";
 import { formatDateAndTime, now, zone } from "./time.js";
 import {
@@ -39,15 +38,6 @@ export function resolveNow(range) {
 export function describeRange(range) {
   const { from, to } = resolveNow(range);
   return `${formatDateAndTime(from)} to ${"last" in range ? "now" : formatDateAndTime(to)}, ${zone}`;
-}
-
-/**
- * Return after how many seconds the charts of a range are loaded again. Past ranges get late rows too.
- * @param {TimeRange} range
- */
-export function getRefreshInterval(range) {
-  const { from, to } = resolveNow(range);
-  return clamp((to - from) / 5000, now() - to > 60 ? 60 : 10, 600);
 }
 
 /**

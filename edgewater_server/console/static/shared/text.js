@@ -52,13 +52,17 @@ export function severityMark(severity) {
 
 /**
  * An alarm's text, after the name of its rule unless it already ends with that.
- * @param {{ rule?: string | null, text: string | null }} alarm
+ * Give `severity` where its mark is shown. The text then repeats it only for screen readers.
+ * @param {{ rule?: string | null, text: string | null, severity?: string | null }} alarm
  */
-export function alarmText({ rule, text }) {
-  if (!rule || text?.endsWith(`: ${rule}`)) {
-    return safeText(text);
-  }
-  return [html`<strong>${safeText(rule)}</strong>`, text && " – ", safeText(text)];
+export function alarmText({ rule, text, severity }) {
+  const shown = severity === "critical" ? text?.replace(/^\[critical\] /, "") : text;
+  const hasRule = rule && !text?.endsWith(`: ${rule}`);
+  return [
+    severity && html`<span class="unseen">${safeText(severity)}: </span>`,
+    hasRule && [html`<strong>${safeText(rule)}</strong>`, text && " – "],
+    safeText(shown),
+  ];
 }
 
 /**

@@ -1,7 +1,7 @@
 // The server's clock, and the formatting of times in the console's zone. All times are Unix seconds.
 
 import { DAY_S } from "./calendar.js";
-import { countOf, formatDuration } from "./numbers.js";
+import { formatDuration } from "./numbers.js";
 
 /** The zone of the settings, in which SQL runs. Without one, it uses UTC. */
 export const configuredZone = globalThis.consoleSettings?.timezone ?? null;
@@ -75,23 +75,4 @@ export function formatDateAndTime(at) {
 export function formatAgo(at) {
   const age = now() - at;
   return age < RECENT_S ? "now" : `${formatDuration(age)} ago`;
-}
-
-/**
- * Explain a chart whose buckets are `step` seconds long.
- * @param {number} step
- */
-export function explainChart(step) {
-  return `Each point is ${describeStep(step)}: the line is the mean, and the band goes from lowest to highest.`;
-}
-
-/** @param {number} step */
-function describeStep(step) {
-  if (step >= DAY_S) {
-    return `${countOf(step / DAY_S, "day")} (${zone})`;
-  }
-  if (step >= 3600) {
-    return countOf(step / 3600, "hour");
-  }
-  return step >= 60 ? countOf(step / 60, "minute") : countOf(step, "second");
 }

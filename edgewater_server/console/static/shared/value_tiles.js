@@ -42,13 +42,13 @@ function describeLimits({ state, low, high }) {
   return state && html`<span>${lowText} to ${highText}</span>`;
 }
 
-/** @param {Api.CurrentValue} item */
+/**
+ * An alarm about another reading is left out, because it would repeat under all values of its device.
+ * @param {Api.CurrentValue} item
+ */
 export function describeAlarm({ alarm }) {
-  if (!alarm) {
+  if (!alarm || alarm.is_other) {
     return null;
-  }
-  if (alarm.is_other) {
-    return html`<span class="alarm soft">device in alarm</span>`;
   }
   const text = alarm.rule ? ["alarm: ", safeText(alarm.rule)] : "alarm";
   return html`<span class="alarm">${severityMark(alarm.severity)}${text}</span>`;

@@ -45,6 +45,7 @@ function toFields(panel) {
     devices = "",
     reading,
     stream = "",
+    name = "",
     adds_up: addsUp = false,
     every = "",
     min = null,
@@ -53,7 +54,7 @@ function toFields(panel) {
     show = "table",
   } = panel ?? {};
   const readings = panel?.readings ?? (reading ? [reading] : []);
-  return { kind, title, device, devices, readings, stream, adds_up: addsUp, every, min, max, sql, show };
+  return { kind, title, device, devices, readings, stream, name, adds_up: addsUp, every, min, max, sql, show };
 }
 
 /**
@@ -65,12 +66,13 @@ function toPanel(fields, original) {
   const { kind, title, device, devices, readings, every, min, max, sql, show } = fields;
   const { width, height } = original ?? getDefaultSize(kind, show);
   const stream = fields.stream || undefined;
+  const name = fields.name || undefined;
   const addsUp = fields.adds_up || undefined;
   const barWidth = stream && !addsUp ? "" : every;
 
-  const value = { reading: readings[0], device, stream };
+  const value = { reading: readings[0], device, stream, name };
   const own = {
-    chart: { readings, device, every: barWidth || undefined, stream, adds_up: addsUp },
+    chart: { readings, device, every: barWidth || undefined, stream, name, adds_up: addsUp },
     value,
     gauge: { ...value, min, max },
     state: value,

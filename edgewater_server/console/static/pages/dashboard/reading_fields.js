@@ -41,7 +41,7 @@ function listColumns(table, kind) {
 
 /** @param {FieldProps & { tables: Api.JobTable[] }} props */
 function SourceField({ fields, change, tables }) {
-  const choose = handleValue((stream) => change({ stream, readings: [], adds_up: false, every: "" }));
+  const choose = handleValue((stream) => change({ stream, name: "", readings: [], adds_up: false, every: "" }));
   const isUnlisted = fields.stream && !tables.some(({ stream }) => stream === fields.stream);
   return html`
     <label class="field">
@@ -54,6 +54,25 @@ function SourceField({ fields, change, tables }) {
         </optgroup>
       </select>
     </label>
+  `;
+}
+
+/**
+ * A table that has a column `name` usually has a row for each reading.
+ * @param {FieldProps} props
+ */
+function RowNameField({ fields: { stream, name: chosen }, change }) {
+  const { data, error } = useRequest(() => get("job-names", { stream }), [stream]);
+  const names = [...new Set([...(data?.names ?? []), chosen])].filter(Boolean);
+  return html`
+    <label class="field">
+      <span>Rows with the name</span>
+      <select id="row-name" value=${chosen} onChange=${handleValue((name) => change({ name }))}>
+        <option value="">All names together</option>
+        ${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
+      </select>
+    </label>
+    ${error && html`<p class="bad">The names could not be listed. ${safeText(error.message)}</p>`}
   `;
 }
 
@@ -132,6 +151,7 @@ export function ReadingFields({ fields, change }) {
   const known = stream ? listColumns(table, kind) : (names.data?.known ?? []);
 
   const hasSources = Boolean(stream) || (kind !== "state" && tables.length > 0);
+  const hasRowNames = Boolean(fields.name) || table?.text_columns.some((column) => column.toLowerCase() === "name");
   const canAddUp = Boolean(stream) && (kind === "chart" || kind === "total");
   const hasBars = stream ? fields.adds_up : Boolean(every) || readings.some((name) => names.data?.isCounter(name));
   const chooseWidth = (/** @type {string} */ width) => change({ every: width });
@@ -145,6 +165,7 @@ export function ReadingFields({ fields, change }) {
     ${tablesError && html`<p class="bad">The tables of jobs could not be listed. ${safeText(tablesError.message)}</p>`}
     <${NamesField} key=${stream} fields=${fields} change=${change} known=${known} />
     ${names.error && html`<p class="bad">The readings could not be listed. ${safeText(names.error.message)}</p>`}
+    ${hasRowNames && html`<${RowNameField} key="names of ${stream}" fields=${fields} change=${change} />`}
     ${canAddUp && html`<${AddsUpField} fields=${fields} change=${change} />`}
     ${kind === "chart" && hasBars && widthField}
   `;

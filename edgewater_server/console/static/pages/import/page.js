@@ -2,10 +2,11 @@
 
 import { get, pause, send, submit, whileLoading } from "../../shared/api.js";
 import { StackCommand } from "../../shared/commands.js";
-import { Button, ErrorNotice, handleFiles } from "../../shared/controls.js";
+import { Button, ErrorNotice } from "../../shared/controls.js";
+import { formatSize, handleFiles } from "../../shared/files.js";
 import { settle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { attempt } from "../../shared/messages.js";
-import { countOf, formatSize } from "../../shared/numbers.js";
+import { countOf } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useState } from "../../shared/preact.js";
 import { useUser } from "../../shared/status.js";

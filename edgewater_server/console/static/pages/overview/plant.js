@@ -51,7 +51,8 @@ export function OpenAlarms({ overview }) {
   const unlisted = overview.alarms_open - overview.open_alarms.length;
   const items = overview.open_alarms.map(({ alarm, severity, device, rule, text }) => {
     const href = device ? getDeviceUrl(device) : "alarms.html";
-    return html`<li key=${alarm}>${severityMark(severity)}<a href=${href}>${alarmText({ rule, text })}</a></li>`;
+    const link = html`<a href=${href}>${alarmText({ rule, text, severity })}</a>`;
+    return html`<li key=${alarm}>${severityMark(severity)}${link}</li>`;
   });
   return html`
     <section id="open-alarms">

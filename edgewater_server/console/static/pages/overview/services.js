@@ -1,6 +1,7 @@
 // The sections of the overview that are about Edgewater's own processes.
 
-import { countOf, formatFixed, formatRate, formatSize } from "../../shared/numbers.js";
+import { formatSize } from "../../shared/files.js";
+import { countOf, formatFixed, formatRate } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
 import { Table } from "../../shared/table.js";
 import { moment, safeText } from "../../shared/text.js";

@@ -7,12 +7,12 @@ import { Body, emptyNote } from "./body.js";
 
 /** @param {Api.PanelAlarm} alarm */
 function alarmItem({ severity, text, rule, confirmed_by: user, since }) {
+  const href = user ? "alarms.html?which=confirmed" : "alarms.html";
   return html`
     <li>
       ${severityMark(severity)}
       <span>
-        <span class="unseen">${safeText(severity)}: </span>
-        <a href=${user ? "alarms.html?which=confirmed" : "alarms.html"}>${alarmText({ rule, text })}</a>
+        <a href=${href} title=${rule}>${alarmText({ text: text || rule, severity })}</a>
         ${user && soft([", acknowledged by ", safeText(user)])}
       </span>
       ${soft(moment(since))}

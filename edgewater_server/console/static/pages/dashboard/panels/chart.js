@@ -2,6 +2,7 @@
 
 import { CounterUse } from "../../../shared/counter_use.js";
 import { findPeriod, getValueAt, lineFromBuckets } from "../../../shared/lines.js";
+import { formatDuration } from "../../../shared/numbers.js";
 import { Plot, swatch } from "../../../shared/plot.js";
 import { html, useMemo, useState } from "../../../shared/preact.js";
 import { explainPeriods, lineFromCounter, lineFromStates, nameHeldState } from "../../../shared/reading_kinds.js";
@@ -19,9 +20,20 @@ import { ShowAll } from "./show_all.js";
 /** @import { PlotData } from "../../../shared/plot_options.js" */
 /** @import { Span } from "../../../shared/time_range.js" */
 /** @typedef {{ low?: number | null, high?: number | null }} Limits */
-/** @typedef {{ label: string, unit: string, when: Children, counter?: Api.Counter }} Legend */
+/** @typedef {{ label: string, unit: string, when: Children, meanS?: number, counter?: Api.Counter }} Legend */
 /** @typedef {Line & Limits & Legend} LabelledLine */
 /** @typedef {Omit<PlotData, "lines"> & { caption: string, lines: LabelledLine[] }} LabelledPlot */
+
+/**
+ * Say if a line's value is the mean of an interval, so that nobody takes it for the current one.
+ * @param {LabelledLine} line
+ * @param {number | null} cursorAt
+ */
+function describeMean({ periods = [], meanS }, cursorAt) {
+  const step = findPeriod(periods, cursorAt) ?? periods.at(-1);
+  const seconds = step && step.min !== step.max ? step.to - step.from : meanS;
+  return seconds && html`<span class="mean">${formatDuration(seconds)} mean</span>`;
+}
 
 /**
  * Shows the value under the cursor, or else the last one with its age or date.
@@ -39,6 +51,7 @@ function LegendItem({ line, limits, cursorAt }) {
     <li class=${isOutside ? "outside" : ""}>
       ${swatch(line.style)}${safeText(line.label || "(no name)")}
       ${figure}
+      ${value != null && describeMean(line, cursorAt)}
       ${isOutside && html`<span class="unseen">out of limits</span>`}
       ${cursorAt == null && line.when}
     </li>
@@ -146,7 +159,8 @@ function buildLines(result) {
     if ("steps" in reading) {
       return { ...lineFromStates(reading, style), ...legend, ...limits };
     }
-    return { ...lineFromBuckets(reading, result.from, style), ...legend, ...limits };
+    const meanS = reading.count.some((count) => count > 1) ? result.step : undefined;
+    return { ...lineFromBuckets(reading, result.from, style), ...legend, ...limits, meanS };
   });
 }
 
