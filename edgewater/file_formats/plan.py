@@ -188,6 +188,9 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The days (since 1970) whose repeated hour occurs twice in the file. Only descending series use it."""
     folds_by_name: bool = False
     """Whether the repeated hour is resolved for each device and name in long format, and not just for each device."""
+    first_unclear_line: int = 0
+    """In a recording, the first line with a time that a change of the clocks repeats or skips, or 0 if there is none.
+    Releases up to 0.6 did not set it, and read such times in another way."""
 
     @property
     def series_order(self) -> SeriesOrder:

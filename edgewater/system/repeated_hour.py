@@ -1,7 +1,7 @@
 """Tell the two occurrences of autumn's repeated hour apart, by the order of each series' local times.
 
 The second occurrence starts where a series steps back in time, or where hourly rows have the same time twice.
-`series_directions.py` finds out which series run backwards.
+`series_directions.py` finds out which series run backwards. Imports, replays and mappings share this rule.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ class RepeatedHour:
         self.states: dict[str, SeriesState] = {}
         self.twice: set[int] = set()
         """The days on which a series has gone through both occurrences."""
+        self.has_extra_steps = False
+        """Whether a series has stepped back more than once, so that its order does not tell the occurrences apart."""
         self.steps_inside = Counter[str]()
         """For each series, its steps forward minus its steps back between two times of a repeated hour."""
         self.steps_around = Counter[str]()
@@ -46,10 +48,16 @@ class RepeatedHour:
     def is_descending(self, key: str) -> bool:
         return self._order.descending != (key in self._opposite_series)
 
-    def resolve_fold(self, key: str, local_us: int) -> int:
-        """Take the next time of the series `key`. Return 1 if it is in the second occurrence, and otherwise 0."""
+    def resolve_fold(self, key: str, local_us: int, *, may_repeat: bool = True) -> int:
+        """Take the next time of the series `key`. Return 1 if it is in the second occurrence, and otherwise 0.
+
+        Without `may_repeat`, a time that equals the last one is the same instant.
+        """
         last_state = self.states.get(key, (0, 0, 0))
-        last_us, _, last_step_us = last_state
+        last_us, last_fold, last_step_us = last_state
+        if local_us == last_us and not may_repeat:
+            return last_fold
+
         is_repeated = self._offsets.is_repeated(local_us)
         is_same_day = last_us // DAY_US == local_us // DAY_US
         was_repeated = is_same_day and self._offsets.is_repeated(last_us)
@@ -78,5 +86,7 @@ class RepeatedHour:
         repeats_hour = local_us == last_us and last_step_us >= HOUR_US
         if steps_back or repeats_hour:
             self.twice.add(local_us // DAY_US)
-            return 0 if is_descending else 1
+            fold = 0 if is_descending else 1
+            self.has_extra_steps |= fold == last_fold
+            return fold
         return last_fold

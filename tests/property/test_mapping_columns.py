@@ -177,6 +177,6 @@ def test_column_of_numeric_times_is_parsed_like_each_time_alone(seed):
         bases = [generator.choice(edges) * 1000 ** generator.randrange(4) for _ in range(generator.choice((1, 1, 2)))]
         values = [generator.choice(bases) + generator.choice((-1, 0, 1, 999, 0.0, 0.5, -5e-7)) for _ in range(3)]
         alone = [parse_time_us(value, "UTC") for value in values]
-        times_us, invalid = parse_times_us(values, "UTC", [7, 7, 7])
+        times_us, invalid, _ = parse_times_us(values, "UTC", [7, 7, 7])
         assert repr(times_us) == repr([time_us or 7 for time_us in alone]), values
         assert invalid == [index for index, time_us in enumerate(alone) if time_us is None]

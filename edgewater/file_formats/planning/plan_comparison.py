@@ -23,7 +23,7 @@ def give_same_readings(path: Path, old: Plan, new: Plan, last_line: int) -> bool
     if without_statistics(old) == without_statistics(new):
         return True
     if old.source or new.source:
-        return False
+        return last_line < new.time.first_unclear_line
     return _compute_checksum(path, old, last_line) == _compute_checksum(path, new, last_line)
 
 
@@ -47,6 +47,9 @@ def _describe_order(plan: Plan) -> str:
 
 def describe_plan_change(old: Plan, new: Plan) -> str:
     """Name the decision that is most likely to explain why two plans give other readings."""
+    if old.time.first_unclear_line != new.time.first_unclear_line:
+        return "an earlier release read local times at a change of the clocks in another way"
+
     decisions = [
         ("the encoding", old.table.encoding, new.table.encoding),
         ("the delimiter", old.table.delimiter, new.table.delimiter),

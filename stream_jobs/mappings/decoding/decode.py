@@ -44,11 +44,12 @@ from .column_values import build_row
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from .device_names import DeviceNames
 from .field_keys import FieldKeys
+from .item_order import resolve_in_message
 from .items import Item, split_items, to_places
 from .json_fast_path import FlatJsonReader, ObjectColumns
 from .line_decoder import DecodedLines, LineDecoder
 from .partial_letters import fits_into_letter
-from .payload_times import parse_formatted_time_us, parse_time_us, parse_times_us
+from .payload_times import DstTime, convert_formatted_time, parse_time, parse_times_us
 from .payloads import BinaryPayloadError, check_payload_size, find_field
 from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
 
@@ -137,10 +138,13 @@ class MessageDecoder:
                 rule = route.rule
                 fields, readings, size = flat
                 device = route.device or self._resolve_device(rule, topic, fields.get)
-                at_us = None
-                if rule.time:
-                    at_us = parse_time_us(fields.get(rule.time), rule.timezone, received_us, rule.keeps_old_times)
-                return [DecodedItem(device, received_us if at_us is None else at_us, at_us is None, readings, (), size)]
+                at_us = parse_time(fields.get(rule.time), rule.timezone, rule.keeps_old_times) if rule.time else None
+                if at_us is None:
+                    return [DecodedItem(device, received_us, True, readings, (), size)]
+                if isinstance(at_us, int):
+                    return [DecodedItem(device, at_us, False, readings, (), size)]
+                time_us = at_us.choose_by_arrival(received_us)
+                return [DecodedItem(device, time_us, False, readings, (), size, dst_time=at_us)]
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
@@ -218,6 +222,8 @@ class MessageDecoder:
         except RejectError as error:
             raise DecodeError(str(error)) from None
 
+        if len(items) > 1 and route.rule.timezone != "UTC":
+            items = resolve_in_message(items, route.rule.timezone)
         if left_out.reasons:
             if not items:
                 raise DecodeError(left_out.reasons[0])
@@ -265,7 +271,7 @@ class MessageDecoder:
             if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
                 return None
             return self._to_uniform_items(
-                route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count
+                route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count, is_one_message=True
             )
         except RejectError:
             return None  # `decode()` reports the reason.
@@ -277,7 +283,9 @@ class MessageDecoder:
         devices: list[str],
         columns: ObjectColumns,
         received_us: Sequence[int],
-    ) -> UniformItems:
+        *,
+        is_one_message: bool = False,
+    ) -> UniformItems | None:
         """Add the times to the readings. `devices` are the names from the topics, unless the rule needs fields."""
         if rule.device.fields:
             devices = [
@@ -287,7 +295,9 @@ class MessageDecoder:
 
         if rule.time and rule.time in columns.fields:
             times = columns.fields[rule.time]
-            times_us, untimed = parse_times_us(times, rule.timezone, received_us, rule.keeps_old_times)
+            times_us, untimed, is_repeated = parse_times_us(times, rule.timezone, received_us, rule.keeps_old_times)
+            if is_repeated and is_one_message:
+                return None  # `decode()` looks at the order of the items.
         else:
             times_us = [*received_us]
             untimed = [*range(len(devices))]
@@ -361,7 +371,11 @@ class MessageDecoder:
             return field_value
 
         device = route.device or self._resolve_device(rule, topic, field)
-        measured_us = _read_time_us(rule, topic, field, received_us) if rule.time else None
+        measured_us = _read_time(rule, topic, field) if rule.time else None
+        dst_time = None
+        if type(measured_us) is DstTime:
+            dst_time = measured_us
+            measured_us = dst_time.choose_by_arrival(received_us)
         at_us = received_us if measured_us is None else measured_us
 
         if self.mapping.stream != READINGS:
@@ -376,7 +390,7 @@ class MessageDecoder:
                 for path in undecoded:
                     left_out.add_undecoded(rule, path)
                 return None
-            return DecodedItem(device, at_us, measured_us is None, {}, row, size)
+            return DecodedItem(device, at_us, measured_us is None, {}, row, size, dst_time=dst_time)
 
         prefix = f"{rule.prefix.fill(topic, field)}." if rule.prefix else ""
         places = to_places(rule.items) if nested is not None and nested.outer else ()
@@ -384,7 +398,16 @@ class MessageDecoder:
         collector.collect_item(value, lambda: route.reading or rule.reading.fill(topic, field), places)
         if not collector.numbers and not collector.texts:
             return None
-        return DecodedItem(device, at_us, measured_us is None, collector.numbers, (), collector.bytes, collector.texts)
+        return DecodedItem(
+            device,
+            at_us,
+            measured_us is None,
+            collector.numbers,
+            (),
+            collector.bytes,
+            collector.texts,
+            dst_time=dst_time,
+        )
 
 
 def _check_letter_size(items: list[DecodedItem], payload: bytes) -> list[DecodedItem]:
@@ -394,13 +417,15 @@ def _check_letter_size(items: list[DecodedItem], payload: bytes) -> list[Decoded
     return items
 
 
-def _read_time_us(rule: MappingRule, topic: str, field: FieldGetter, received_us: int) -> int | None:
+def _read_time(rule: MappingRule, topic: str, field: FieldGetter) -> int | DstTime | None:
     """Return the item's own time, or None if it has no valid one."""
     try:
         value = rule.time_parts.fill(topic, field) if rule.time_parts else field(rule.time)
     except RejectError:
         return None
-    return parse_formatted_time_us(value, rule.time_format, rule.timezone, received_us, rule.keeps_old_times)
+    if rule.time_format:
+        value = convert_formatted_time(value, rule.time_format)
+    return parse_time(value, rule.timezone, rule.keeps_old_times)
 
 
 def _split_payload(route: TopicRoute, topic: str, value: Any, received_us: int) -> tuple[TopicRoute, list[Any]]:

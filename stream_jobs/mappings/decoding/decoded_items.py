@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from .column_values import CellValue
+from .payload_times import DstTime
 
 __all__ = ["ITEM_BYTES_MAX", "ITEM_READINGS_MAX", "READING_BYTES", "DecodedItem", "UniformItems"]
 
@@ -39,6 +40,8 @@ class DecodedItem(msgspec.Struct, frozen=True, gc=False):
     """The reasons why fields of the message were skipped. Only the message's first item has them."""
     left_out_paths: tuple[str, ...] = ()
     """The path of each of those fields, for their dead letter; see `partial_letters.py`."""
+    dst_time: DstTime | None = None
+    """The time as it was sent, if it is a local one and the clocks change on its day; see `item_order.py`."""
 
     @property
     def rows(self) -> int:

@@ -9,21 +9,27 @@ of receipt. An import keeps earlier times too.
 from __future__ import annotations
 
 import datetime as dt
+import functools
 import re
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple, final
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.limits import TIME_US_MIN
-from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970, us_to_datetime
+from edgewater.protocol.time_units import datetime_to_us, guess_time_unit, microseconds_since_1970
+from edgewater.system.zone_offsets import ZoneOffsets
 from edgewater.system.zone_rules import load_zone
-from edgewater.text.date_formats import parse_unambiguous_datetime
+from edgewater.text.date_formats import DAY_US, parse_unambiguous_datetime
 
 __all__ = [
     "VALID_FROM_US",
     "VALID_UNTIL_US",
+    "DstTime",
     "check_time_format",
+    "convert_formatted_time",
+    "load_offsets",
     "parse_formatted_time_us",
+    "parse_time",
     "parse_time_us",
     "parse_times_us",
 ]
@@ -33,7 +39,42 @@ VALID_UNTIL_US = 4_102_444_800_000_000
 _TEXT_CHARACTERS_MAX = 120
 _CLOCK_AHEAD_US = 300_000_000
 """How far a device's clock may be ahead of the server's."""
-_UNIT_US = {"s": 1_000_000, "ms": 1000, "us": 1}
+_LOCAL_EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - it is subtracted from local times
+_MICROSECOND = dt.timedelta(microseconds=1)
+
+
+@final
+class DstTime(NamedTuple):
+    """A local time on a day when the clocks change, and its instants by the offsets before and after the change.
+
+    The instants differ only in the repeated hour of autumn and the skipped hour of spring.
+    """
+
+    local_us: int
+    first_us: int
+    second_us: int
+
+    @property
+    def is_repeated(self) -> bool:
+        return self.first_us < self.second_us
+
+    @property
+    def is_skipped(self) -> bool:
+        return self.first_us > self.second_us
+
+    def choose_by_arrival(self, received_us: int) -> int:
+        """Return the latest occurrence that had passed on receipt.
+
+        Earlier messages must not decide, because a message that is delivered again has to get the same time.
+        """
+        is_second = self.first_us < self.second_us <= received_us + _CLOCK_AHEAD_US
+        return self.second_us if is_second else self.first_us
+
+
+class ParsedTimes(NamedTuple):
+    times_us: list[int]
+    invalid_indexes: list[int]
+    has_repeated_time: bool = False
 
 
 def _parse_number(value: float) -> int | None:
@@ -43,24 +84,25 @@ def _parse_number(value: float) -> int | None:
         return None
 
 
-def _get_timezone(name: str) -> dt.tzinfo:
-    return dt.UTC if name == "UTC" else load_zone(name)
+@functools.cache
+def load_offsets(timezone: str) -> ZoneOffsets:
+    return ZoneOffsets(dt.UTC if timezone == "UTC" else load_zone(timezone))
 
 
-def _parse_text(text: str, timezone: str, received_us: int) -> int | None:
+def _parse_text(text: str, timezone: str) -> int | DstTime | None:
     text = text.strip()
     if len(text) > _TEXT_CHARACTERS_MAX:
         return None
     try:
         parsed_time = dt.datetime.fromisoformat(text)
     except ValueError:
-        return _parse_other_text(text, timezone, received_us)
+        return _parse_other_text(text, timezone)
     if parsed_time.tzinfo is not None:
         return datetime_to_us(parsed_time)
-    return _local_to_utc(parsed_time, timezone, received_us)
+    return _local_to_utc((parsed_time - _LOCAL_EPOCH) // _MICROSECOND, timezone)
 
 
-def _parse_other_text(text: str, timezone: str, received_us: int) -> int | None:
+def _parse_other_text(text: str, timezone: str) -> int | DstTime | None:
     """Parse a text that is not ISO 8601: a number, or a time in one of the importer's formats."""
     try:
         return _parse_number(float(text))
@@ -70,24 +112,24 @@ def _parse_other_text(text: str, timezone: str, received_us: int) -> int | None:
         local_us, offset_us = parse_unambiguous_datetime(text)
         if offset_us is not None:
             return local_us - offset_us
-        return _local_to_utc(us_to_datetime(local_us), timezone, received_us)
+        return _local_to_utc(local_us, timezone)
     except (ValueError, OverflowError):
         return None
 
 
-def _local_to_utc(wall_time: dt.datetime, timezone: str, received_us: int) -> int:
-    zoned_time = wall_time.replace(tzinfo=_get_timezone(timezone))
-    first = datetime_to_us(zoned_time)
-    second = datetime_to_us(zoned_time.replace(fold=1))
-    # When daylight saving time ends, an hour repeats. Use its second occurrence unless the message arrived before that.
-    return second if first < second <= received_us + _CLOCK_AHEAD_US else first
+def _local_to_utc(local_us: int, timezone: str) -> int | DstTime:
+    offsets = load_offsets(timezone)
+    offset_us = offsets.by_day[local_us // DAY_US]
+    if offset_us is not None:
+        return local_us - offset_us
+    offset_before, offset_after = offsets.find_both(local_us)
+    return DstTime(local_us, local_us - offset_before, local_us - offset_after)
 
 
-def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_times: bool = False) -> int | None:
+def parse_time(value: object, timezone: str, keeps_old_times: bool = False) -> int | DstTime | None:
     """Return the time in microseconds since 1970 UTC, or None if `value` is not a valid time.
 
-    A string without an offset is interpreted in `timezone`. In the hour that repeats when daylight saving time ends,
-    the result is the latest occurrence that had started when the message was received.
+    A string without an offset is interpreted in `timezone`, and gives a DstTime if the clocks change on its day.
     """
     if type(value) is int:  # Most devices count milliseconds or seconds.
         if VALID_FROM_US <= value * 1000 < VALID_UNTIL_US:
@@ -95,18 +137,25 @@ def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_
         if VALID_FROM_US <= value * 1_000_000 < VALID_UNTIL_US:
             return value * 1_000_000
 
-    parsed_us = None
+    time = None
     if isinstance(value, str):
         # Treat digits as a number. Eight of them would otherwise be parsed as a date without separators.
         is_digits = value.isascii() and value.isdigit()
-        parsed_us = _parse_number(float(value)) if is_digits else _parse_text(value, timezone, received_us)
+        time = _parse_number(float(value)) if is_digits else _parse_text(value, timezone)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        parsed_us = _parse_number(value)
+        time = _parse_number(value)
 
     earliest_us = TIME_US_MIN if keeps_old_times else VALID_FROM_US
-    if parsed_us is not None and earliest_us <= parsed_us < VALID_UNTIL_US:
-        return parsed_us
+    time_us = time.first_us if type(time) is DstTime else time
+    if time_us is not None and earliest_us <= time_us < VALID_UNTIL_US:
+        return time
     return None
+
+
+def parse_time_us(value: object, timezone: str, received_us: int = 0, keeps_old_times: bool = False) -> int | None:
+    """Like `parse_time()`, but the time of receipt decides in the repeated hour."""
+    time = parse_time(value, timezone, keeps_old_times)
+    return time.choose_by_arrival(received_us) if type(time) is DstTime else time
 
 
 def check_time_format(time_format: str) -> str:
@@ -120,28 +169,25 @@ def check_time_format(time_format: str) -> str:
     raise RejectError(f"time_format {quote_value(time_format)} gives no date; write one such as %d.%m.%Y %H:%M:%S")
 
 
-def parse_formatted_time_us(
-    value: object, time_format: str, timezone: str, received_us: int = 0, keeps_old_times: bool = False
-) -> int | None:
-    """Like `parse_time_us()`, for a time in the `strptime` format `time_format`, unless that is empty."""
-    if not time_format:
-        return parse_time_us(value, timezone, received_us, keeps_old_times)
+def convert_formatted_time(value: object, time_format: str) -> str | None:
+    """Return a time in the `strptime` format `time_format` as ISO 8601, or None if it has another format."""
     if not isinstance(value, (str, int)):
         return None
     try:
-        parsed_time = dt.datetime.strptime(str(value).strip(), time_format)  # noqa: DTZ007 - the zone is added below
+        return dt.datetime.strptime(str(value).strip(), time_format).isoformat()  # noqa: DTZ007 - the zone is applied later
     except ValueError:
         return None
-    return parse_time_us(parsed_time.isoformat(), timezone, received_us, keeps_old_times)
+
+
+def parse_formatted_time_us(value: object, time_format: str, timezone: str) -> int | None:
+    """Like `parse_time_us()`, for a time in the `strptime` format `time_format`, unless that is empty."""
+    return parse_time_us(convert_formatted_time(value, time_format) if time_format else value, timezone)
 
 
 def parse_times_us(
     values: Sequence[Any], timezone: str, received_us: Sequence[int], keeps_old_times: bool = False
-) -> tuple[list[int], list[int]]:
-    """Apply `parse_time_us()` to each value, and use the time of receipt for an invalid one.
-
-    Return the times, and the indexes of the invalid values.
-    """
+) -> ParsedTimes:
+    """Apply `parse_time_us()` to each value, and use the time of receipt for an invalid one."""
     types = {*map(type, values)}
     if types <= {int, float}:
         low, high = min(values), max(values)
@@ -149,15 +195,23 @@ def parse_times_us(
         # If both ends are valid in one unit, so is everything between them.
         if unit == guess_time_unit(high) and parse_time_us(low, timezone) and parse_time_us(high, timezone):
             if unit == "ns":
-                return [int(value // 1000) for value in values], []
-            factor = _UNIT_US[unit]
+                return ParsedTimes([int(value // 1000) for value in values], [])
+            factor = microseconds_since_1970(1, unit)
             times_us = [value * factor for value in values]
             if float in types:
                 times_us = [*map(round, times_us)]
-            return times_us, []
+            return ParsedTimes(times_us, [])
 
-    pairs = zip(values, received_us, strict=True)
-    parsed = [parse_time_us(value, timezone, at_us, keeps_old_times) for value, at_us in pairs]
-    times_us = [at_us if time_us is None else time_us for time_us, at_us in zip(parsed, received_us, strict=True)]
-    invalid_indexes = [index for index, time_us in enumerate(parsed) if time_us is None]
-    return times_us, invalid_indexes
+    times_us = []
+    invalid_indexes = []
+    has_repeated_time = False
+    for value, at_us in zip(values, received_us, strict=True):
+        time = parse_time(value, timezone, keeps_old_times)
+        if time is None:
+            invalid_indexes.append(len(times_us))
+            time = at_us
+        elif type(time) is DstTime:
+            has_repeated_time |= time.is_repeated
+            time = time.choose_by_arrival(at_us)
+        times_us.append(time)
+    return ParsedTimes(times_us, invalid_indexes, has_repeated_time)

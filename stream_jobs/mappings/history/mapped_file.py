@@ -1,7 +1,9 @@
 """Read line protocol, InfluxDB's annotated CSV or recorded payloads through a mapping, as a `RowSource`.
 
 Guarantees: a message gives the devices, names and values that it would give live. Its time is its own, however old,
-and a message without one is rejected.
+and a message without one is rejected. So is a local time that does not exist.
+
+Limits: a recording is decoded once more for its plan if the mapping has a zone, or twice if a series runs backwards.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import msgspec
 
 from edgewater.errors import DecodeError, SettingsError, StopError, quote_value
 from edgewater.file_formats import Answer, FileBatch, FileOptions, FilePosition, Plan, Question
-from edgewater.file_formats.plan import TableFormat
+from edgewater.file_formats.plan import TableFormat, TimePlan
 from edgewater.file_formats.reading.compression import FileType, detect_file_type
 from edgewater.file_formats.reading.row_source import BatchBuilder, build_source_plan, require_readings
 from edgewater.file_formats.reading.text_lines import is_line_protocol, read_first_line, read_lines
@@ -26,9 +28,13 @@ from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
+from edgewater.system.repeated_hour import RepeatedHour, SeriesOrder
+from edgewater.system.zone_offsets import describe_skipped_time
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.mappings.decoding.item_order import KeyedItem, find_series_order, list_series_keys, resolve_item
 from stream_jobs.mappings.decoding.line_decoder import UNTIMED
+from stream_jobs.mappings.decoding.payload_times import load_offsets
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
@@ -45,8 +51,6 @@ _BINARY_FORMATS = ("msgpack", "cbor", "sparkplug")
 _TOPIC_LEVEL = re.compile(r"\{[-\d:]")
 _NEVER_RECEIVED_US = -(1 << 101)
 """No time that is relative to this one is valid, as those of SenML can be."""
-_HOUR_US = 3_600_000_000
-_TOPICS_MAX = 100_000
 _NOTES_MAX = 5
 
 
@@ -97,13 +101,17 @@ class MappedFile:
         rules = tuple(dataclasses.replace(rule, keeps_old_times=True) for rule in mapping.rules)
         self._mapping = dataclasses.replace(mapping, rules=rules)
         self._payload_bytes_max = payload_bytes_max
+        self._timezone = mapping.rules[0].timezone
+        self._takes_names_from_fields = any(
+            rule.reading.fields or (rule.prefix and rule.prefix.fields) for rule in rules
+        )
         self._precision = ""
         """The unit of the timestamps if the file is line protocol, and otherwise empty."""
-        self._start_reading()
+        self._start_reading(SeriesOrder())
 
-    def _start_reading(self) -> None:
+    def _start_reading(self, order: SeriesOrder) -> None:
+        self._hour = RepeatedHour(load_offsets(self._timezone), order)
         self._decoder = MessageDecoder(self._mapping, self._payload_bytes_max)
-        self._last_times_us: dict[str, int] = {}
         self._unmapped = 0
         self._first_unmapped = 0
 
@@ -126,6 +134,8 @@ class MappedFile:
         plan = msgspec.structs.replace(plan, source_part=part, row_count=line_count, notes=notes)
         if kind == _LINE_PROTOCOL:
             return self._plan_time_unit(plan, content, options.time_unit)
+        if kind == _RECORDING and self._timezone != "UTC":
+            return msgspec.structs.replace(plan, time=self._plan_local_times(plan))
         return plan
 
     def _detect_kind(self, first_line: str) -> str:
@@ -186,6 +196,33 @@ class MappedFile:
                 notes += (f"the timestamps are taken as {TIME_UNITS[guess]} (--time-unit)",)
         return msgspec.structs.replace(plan, time=msgspec.structs.replace(plan.time, unit=unit), notes=notes)
 
+    def _plan_local_times(self, plan: Plan) -> TimePlan:
+        """Decode the recording to find the directions of its series, and its first repeated or skipped time."""
+        first_unclear_line = 0
+
+        def read_items() -> Iterator[KeyedItem]:
+            nonlocal first_unclear_line
+            self._start_reading(SeriesOrder())
+            for message in self._read_messages(plan):
+                try:
+                    items = self._decode(message, BatchBuilder())
+                except DecodeError:
+                    continue  # `read_batches()` reports it.
+                for item in items:
+                    if item.dst_time and (item.dst_time.is_repeated or item.dst_time.is_skipped):
+                        first_unclear_line = first_unclear_line or message.line
+                    yield self._add_keys(message.topic, item, is_alone=len(items) == 1)
+
+        order = find_series_order(self._timezone, read_items)
+        return msgspec.structs.replace(plan.time, **order._asdict(), first_unclear_line=first_unclear_line)
+
+    def _add_keys(self, topic: str, item: DecodedItem, *, is_alone: bool) -> KeyedItem:
+        keys = dict.fromkeys(list_series_keys(topic, item), True)
+        # Such messages are like the rows of a wide table, in which a rare reading follows the device's clock.
+        if is_alone and not self._takes_names_from_fields:
+            keys[f"{topic}\n{item.device}"] = False
+        return KeyedItem(item, keys)
+
     def read_batches(self, plan: Plan, after: FilePosition) -> Iterator[FileBatch]:
         batches = self._build_batches(plan, after.line)
         if after.line:
@@ -203,7 +240,7 @@ class MappedFile:
         return read_recording(lines, is_hex=self._mapping.format in _BINARY_FORMATS)
 
     def _build_batches(self, plan: Plan, after_line: int) -> Iterator[FileBatch]:
-        self._start_reading()
+        self._start_reading(plan.time.series_order)
         self._precision = plan.time.unit if plan.table.format == _LINE_PROTOCOL else ""
         builder = BatchBuilder()
         line = after_line
@@ -238,11 +275,20 @@ class MappedFile:
 
         builder.rows += 1
         for item in items:
+            if item.dst_time and item.dst_time.is_skipped:
+                builder.reject(
+                    message.line, message.text, describe_skipped_time(item.dst_time.local_us, self._timezone)
+                )
+                continue
+
+            time_us = item.time_us
+            if item.dst_time:
+                time_us = resolve_item(self._hour, self._add_keys(message.topic, item, is_alone=len(items) == 1))
             device = item.device if self._names_devices else None
             for name, number in item.readings.items():
-                builder.add(device, item.time_us, name, number)
+                builder.add(device, time_us, name, number)
             for name, text in item.texts.items():
-                builder.add(device, item.time_us, name, text)
+                builder.add(device, time_us, name, text)
             if item.left_out:
                 builder.reject(message.line, message.text, f"a value is left out: {item.left_out[0]}")
 
@@ -270,18 +316,6 @@ class MappedFile:
         for item in items:
             if item.time_received:
                 raise DecodeError(UNTIMED)
-        if items and self._mapping.rules[0].timezone != "UTC" and self._mapping.format != "sparkplug":
-            items = self._resolve_repeated_hour(message, items)
-        return items
-
-    def _resolve_repeated_hour(self, message: Message, items: list[DecodedItem]) -> list[DecodedItem]:
-        """Take a local time as the second of its two occurrences if the topic's clock has gone back."""
-        last_us = self._last_times_us.get(message.topic)
-        if last_us is not None and items[0].time_us < last_us:
-            items = self._decoder.decode(message.topic, message.payload, last_us + _HOUR_US)
-        if len(self._last_times_us) >= _TOPICS_MAX:
-            self._last_times_us.clear()
-        self._last_times_us[message.topic] = items[0].time_us
         return items
 
     def list_notes(self) -> list[str]:
@@ -291,6 +325,8 @@ class MappedFile:
             for device, (first, second) in collisions
         ]
         notes += self._decoder.lines.warnings.values()
+        if self._hour.has_extra_steps:
+            notes.append("a series steps back several times in autumn's repeated hour, so its times may be an hour off")
         if self._unmapped:
             count = count_of(self._unmapped, "message")
             notes.append(f"nothing is mapped in {count}; the first is at line {self._first_unmapped}")
