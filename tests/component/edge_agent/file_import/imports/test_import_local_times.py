@@ -70,7 +70,7 @@ LAYOUTS = {
     "newest first, with the first occurrence only": build_messages([-20, -40, -60, -80]),
     "devices in turns": [(device, build_item(minute)) for minute in HOURS for device in "ab"],
     "devices in opposite directions": build_messages(NIGHT) + build_messages(NIGHT[::-1], "b"),
-    "a rare reading": [("a", build_item(minute, "door" if minute in (-40, 20) else "v")) for minute in NIGHT],
+    "a rare reading": [("a", build_item(minute, "door" if minute in (-100, 20) else "v")) for minute in NIGHT],
 }
 
 

@@ -82,8 +82,8 @@ def test_two_hourly_readings_with_one_time_are_taken_as_oldest_first():
     assert decode_times(message, 0) == [to_us(-60), to_us(0)]
 
 
-def test_several_samples_with_one_time_stay_together():
-    minutes = [10, 10, 11, 11]
+@pytest.mark.parametrize("minutes", [[10, 10, 11, 11], [-130, -50, -50, -49]])
+def test_several_samples_with_one_time_stay_together(minutes):
     message = [{"id": 1, "at": read_clock(minute), "v": 1.5} for minute in minutes]
     assert decode_times(message, 11) == [*map(to_us, minutes)]
 
