@@ -91,8 +91,8 @@ def as_columns(monkeypatch):
     monkeypatch.setattr(kafka_reader, "CHUNK_BYTES_MAX", 9000)
     results, convert = [], MessageDecoder._to_uniform_items
 
-    def convert_and_record(*arguments):
-        results.append(convert(*arguments))
+    def convert_and_record(*arguments, **keywords):
+        results.append(convert(*arguments, **keywords))
         return results[-1]
 
     monkeypatch.setattr(MessageDecoder, "_to_uniform_items", convert_and_record)
