@@ -33,6 +33,7 @@ ZONE = "Europe/Vienna"
 
 # A duration is given in seconds, and a time as the day of October and the time in UTC.
 # `-` is refused, `!` marks a warning, and `receipt` is the time at which the message arrived.
+# `>` joins successive times of one day, which a series has in one file or message.
 CASES = """
 text                   | flag   setting decorator alarm  retention since     deletion correction import   mapping
 90min                  | 5400   5400    5400      5400   5400      27T10:30  27T10:30 27T10:30   -        receipt
@@ -59,6 +60,12 @@ yesterday              | -      -       -         -      -         26T00:00  26T
 10/11/2026 08:00       | -      -       -         -      -         -         -        -          -        receipt
 2026-10-32             | -      -       -         -      -         -         -        -          -        receipt
 1792483200             | 1792483200 1792483200 - -       -         -         -        -          20T08:00 20T08:00
+2026-10-25T02:30+02:00 | -      -       -         -      -         25T00:30  25T00:30 25T00:30   25T00:30 25T00:30
+2026-10-25T02:30+01:00 | -      -       -         -      -         25T01:30  25T01:30 25T01:30   25T01:30 25T01:30
+2026-10-25 02:30       | -      -       -         -      -         -         -        -          25T00:30 25T01:30
+2026-10-25 02:30>02:30>03:30       | - - - - - - - -  25T00:30>01:30>02:30       25T00:30>01:30>02:30
+2026-10-25 02:15>02:45>02:15>02:45 | - - - - - - - -  25T00:15>00:45>01:15>01:45 25T00:15>00:45>01:15>01:45
+2026-10-25 03:15>02:45>02:15>02:45 | - - - - - - - -  25T02:15>01:45>01:15>00:45 25T02:15>01:45>01:15>00:45
 """
 
 
@@ -123,19 +130,29 @@ class Entrances:
         return datetime.fromisoformat(re.search(r"There are no .* to (.*Z)\.", self._capsys.readouterr().out)[1])
 
     def read_import(self, text):
-        file = _write("file.csv", f"time,t\n{text},1\n")
+        file = _write("file.csv", "time,t\n" + "".join(f"{time},1\n" for time in _split_times(text)))
         plan = plan_file(file, FileOptions(timezone=ZONE))
         if isinstance(plan, Question):
             return None
         (batch,) = read_batches(plan, file)
-        return us_to_datetime(batch.numbers[0].ts_us[0])
+        return _join_times(batch.numbers[0].ts_us)
 
     def read_mapping(self, text):
         keys = f'name = "m"\ntopic = "m/+"\ndevice = "{{1}}"\ntime = "at"\ntimezone = "{ZONE}"'
         (mapping,) = parse_mappings(Path("mapping.toml"), f"[[mappings]]\n{keys}")
-        payload = json.dumps({"at": text, "t": 1}).encode()
-        (item,) = MessageDecoder(mapping, 1000).decode("m/pump", payload, datetime_to_us(NOW))
-        return "receipt" if item.time_received else us_to_datetime(item.time_us)
+        payload = json.dumps([{"at": time, "t": 1} for time in _split_times(text)]).encode()
+        items = MessageDecoder(mapping, 1000).decode("m/pump", payload, datetime_to_us(NOW))
+        return "receipt" if items[0].time_received else _join_times(item.time_us for item in items)
+
+
+def _split_times(text):
+    first, *clock_times = text.split(">")
+    return [first, *(f"{first[:10]} {clock_time}" for clock_time in clock_times)]
+
+
+def _join_times(times_us):
+    first, *others = (_format_cell(us_to_datetime(time_us)) for time_us in times_us)
+    return ">".join([first, *(other.removeprefix(first[:3]) for other in others)])
 
 
 def _is_refused(*words):
