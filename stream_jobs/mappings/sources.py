@@ -53,6 +53,8 @@ class MappingSources:
         settings = context.settings
         sent_path = Path(settings.run_dir, f"{settings.name}.sent-readings") if settings.run_dir else None
         self.sent_readings = SentReadings(sent_path, context.alert)
+        self.active: list[MappingSource] = []
+        """The sources that have an open input. The loop runs for each message of slow traffic, so it skips the rest."""
         self.turns: list[Turn] = []
         """The turns of all sources, in the order in which they are served next."""
         self.former_names: dict[str, tuple[str, ...]] = {}
@@ -73,12 +75,12 @@ class MappingSources:
     @property
     def is_ready(self) -> bool:
         """True if the log is connected, and every mapping stands by or is connected to a broker or to its Kafka."""
-        is_log_ready = self._context.log_writer.ready or not self.uses_log_writer
-        return is_log_ready and all(self._is_mapping_ready(source, name) for source in self for name in source.handlers)
-
-    def _is_mapping_ready(self, source: MappingSource, name: str) -> bool:
-        role = self._roles[name]
-        return source.is_ready(name) if role is Role.OWNER else role is Role.STANDBY
+        for source in self.active:
+            for name in source.handlers:
+                role = self._roles[name]
+                if role is Role.UNDECIDED or (role is Role.OWNER and not source.is_ready(name)):
+                    return False
+        return self._context.log_writer.ready or not self.uses_log_writer
 
     @property
     def is_draining(self) -> bool:
@@ -126,7 +128,8 @@ class MappingSources:
 
         self.uses_log_writer |= {mapping.source_kind for mapping in mappings} != {"kafka"}
         self._drain_deadline_s = self._context.clock.monotonic_s() + DRAIN_TIMEOUT_S
-        self.turns = self._list_turns()
+        self.turns = []
+        self._list_active()
 
     def _find_predecessors(self, mappings: Sequence[Mapping]) -> dict[str, MappingMessageHandler]:
         """Return the running handler that each of these mappings continues, by the mapping's name."""
@@ -169,8 +172,11 @@ class MappingSources:
             self._all_counters.append(handler.counts)
         return handler
 
-    def _list_turns(self) -> list[Turn]:
-        return [turn for source in self for turn in source.list_turns()]
+    def _list_active(self) -> None:
+        self.active = [source for source in self if source.handlers or source.is_draining()]
+        turns = [turn for source in self.active for turn in source.list_turns()]
+        if len(turns) != len(self.turns):  # Otherwise they keep their order.
+            self.turns = turns
 
     # Starting and closing
 
@@ -180,8 +186,7 @@ class MappingSources:
             source.tick(now_s, self._drain_deadline_s)
             if source.is_closed:
                 del self._by_kind[kind]
-        if len(turns := self._list_turns()) != len(self.turns):  # Otherwise they keep their order.
-            self.turns = turns
+        self._list_active()
 
     def list_threads(self) -> list[SourceThread]:
         return [thread for source in self for thread in source.list_threads()]

@@ -210,18 +210,17 @@ class MqttSource(MappingSource):
     ) -> bool:
         """Decode the message, and queue its rows or its dead letter. Return True if it has rows."""
         context = self._context
+        topic = message.topic
         time_us = arrived_us or context.clock.time_us()
         outbox = context.outbox if arrived_us else None
         erased = outbox.erasures.find_erased_since(time_us) if outbox else ()
         enrollment = context.enrollment if session.journal else None
-        sender = enrollment.find_sender(message.topic, time_us) if enrollment else None
+        sender = enrollment.find_sender(topic, time_us) if enrollment else None
 
-        handler = session.get_handler(message.topic)
+        handler = session.get_handler(topic)
         if outbox and (message_id := message.read_message_id()) and not outbox.marks.advance(message_id):
             # Its rows are dropped, but later messages may need what it tells the handler, such as Sparkplug's aliases.
-            handler.handle(
-                message.topic, message.payload, time_us, retained=message.retained, erased=erased, sender=sender
-            )
+            handler.handle(topic, message.payload, time_us, retained=message.retained, erased=erased, sender=sender)
             session.counts.redelivered += 1
             context.flush_journaled()
             outbox.hold(pending)
@@ -229,24 +228,24 @@ class MqttSource(MappingSource):
 
         array = None
         if not (message.retained or erased):
-            array = handler.handle_array(message.topic, message.payload, time_us, sender)
+            array = handler.handle_array(topic, message.payload, time_us, sender)
         if array is not None:
             context.collector.add_array(handler.mapping, array, pending)
-            self._skipped.record_stored(message.topic)
+            self._skipped.record_stored(topic)
             return True
 
         ignored_before = handler.counts.ignored
         items, dead_letters = handler.handle(
-            message.topic, message.payload, time_us, retained=message.retained, erased=erased, sender=sender
+            topic, message.payload, time_us, retained=message.retained, erased=erased, sender=sender
         )
         if handler.counts.ignored == ignored_before:
-            self._skipped.record_stored(message.topic)
-        elif not (erased and handler.mapping.matches(message.topic)):
+            self._skipped.record_stored(topic)
+        elif not (erased and handler.mapping.matches(topic)):
             self._skipped.record_skipped(session, message)
 
         for dead_letter in dead_letters:
             pending.left += 1
-            context.log_writer.put(EncodedRecord("", message.topic, dead_letter, pending))
+            context.log_writer.put(EncodedRecord("", topic, dead_letter, pending))
 
         if not items and session.connection.connected and (request := handler.take_rebirth_request()):
             session.connection.publish_qos0(*request)

@@ -55,6 +55,7 @@ class Harness:
         for name, keys in MAPPINGS.items():
             (directory / name).write_text(get_token(name))
             text += f'[[mappings]]\nname = "{name}"\nhttp_token = "file:{directory / name}"\n{keys}\n'
+        self.text = text
         self.clock = ManualClock()
         self.service = MappingService(MappingSettings(http_port=0), parse_mappings(Path("m.toml"), text), self.clock)
         self.http = self.service._sources.get_source("influx")
@@ -188,6 +189,43 @@ def test_bad_line_in_a_retry_is_kept_once_and_does_not_hold_up_telegraf(harness,
     responses = [harness.call("influx", bad_line + b"\n" + make_lines(range(count)), agent=agent) for count in (2, 4)]
     assert [response.status for response in responses] == [400, status]
     assert (harness.rows, harness.letters) == (expect_rows(range(4)), [bad_line])
+
+
+def test_retry_after_a_rename_of_its_mapping_is_stored_once(harness):
+    harness.time_out("influx", make_lines(range(3)))
+    renamed = harness.text.replace('name = "influx"', 'name = "telegraf"')
+    harness.service._sources.set_mappings(parse_mappings(Path("m.toml"), renamed))
+
+    assert harness.call("influx", make_lines(range(3))).status == 204
+    assert harness.rows == expect_rows(range(3))
+
+
+def test_shutdown_decodes_the_admitted_requests_and_refuses_new_ones(harness, monkeypatch):
+    monkeypatch.setattr(source, "TURN_BYTES", 100)
+    monkeypatch.setattr(harness.log_writer, "send", harness.store)
+    admitted = harness.send("influx", make_lines(range(100)))
+
+    harness.service._shut_down()
+
+    assert (admitted.result().status, harness.rows) == (204, expect_rows(range(100)))
+    assert harness.send("influx", make_lines([100])).result().status == 503
+
+
+def test_port_closes_after_the_last_mapping_is_removed_and_its_requests_are_durable(harness, monkeypatch):
+    monkeypatch.setattr(harness.http.server, "start", lambda: None)
+    sources = harness.service._sources
+    request = harness.send("influx", make_lines([1]))
+    sources.set_mappings([])
+    for _ in range(3):
+        sources.tick(harness.clock.monotonic_s())
+    assert sources.describe().http is not None
+
+    harness.serve_turns()
+    harness.store()
+    sources.tick(harness.clock.monotonic_s())
+
+    assert (request.result().status, harness.rows) == (204, expect_rows([1]))
+    assert (sources.describe().http, sources.is_draining, sources.turns) == (None, False, [])
 
 
 def test_attempts_are_forgotten_beyond_the_limits_of_lines_and_time(harness, monkeypatch):
