@@ -43,13 +43,15 @@ PreparedQuery: TypeAlias = "tuple[list[Relation], str, QueryParameters | None, Q
 class MergedViews(Protocol):
     """The views through which one snapshot reads stored tables (see `derived/merging.py`)."""
 
-    def find_required(self, text: str) -> list[MergedTable]: ...
+    def find_required(self, names: Collection[str]) -> list[MergedTable]: ...
 
 
 class QueryPlanner(Protocol):
     """Decides what a query reads. `query/snapshot_planner.py` implements it."""
 
     def resolve_names(self, snapshot: InternalSnapshot, sql: str, timezone: str | None) -> list[Relation]: ...
+
+    def resolve_tables(self, snapshot: InternalSnapshot, named: Collection[str], timezone: str) -> list[Relation]: ...
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
@@ -230,16 +232,16 @@ class InternalSnapshot(SnapshotFiles):
         """
         from lake.query.engine import run_query
 
-        relations = [*relations, *self.planner.resolve_names(self, " ".join(reads), limits.timezone)]
+        relations = [*relations, *self.planner.resolve_tables(self, {*reads}, limits.timezone)]
         return run_query(relations, sql, parameters, limits, is_checked=True)
 
-    def find_merged_tables(self, text: str) -> list[MergedTable]:
-        """Return the views through which the lower-case SQL `text` reads stored tables (see `derived/merging.py`)."""
-        if not self._tracking.merges or not any(e.kind == "stored" and e.name in text for e in self.catalog):
+    def find_merged_tables(self, names: Collection[str]) -> list[MergedTable]:
+        """Return the views through which the stored tables among `names` are read (see `derived/merging.py`)."""
+        if not self._tracking.merges or not any(e.kind == "stored" and e.name in names for e in self.catalog):
             return []
         if self._merger is None:
             self._merger = self.planner.create_merger(self)
-        return self._merger.find_required(text)
+        return self._merger.find_required(names)
 
 
 class _SnapshotWithCatalog(InternalSnapshot):
@@ -300,7 +302,7 @@ class Table:
         from lake.query.result import Result
 
         limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
-        is_merged = bool(self._snapshot.find_merged_tables(self.name))
+        is_merged = bool(self._snapshot.find_merged_tables([self.name]))
         result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
         snapshot = self._snapshot.with_timezone(timezone)
         note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
@@ -336,7 +338,7 @@ class Table:
         # merged.
         keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
         sql, parameters = build_select(self.name, columns, conditions)
-        if self._snapshot.find_merged_tables(self.name):
+        if self._snapshot.find_merged_tables([self.name]):
             return self._snapshot.planner.prepare_query(self._snapshot, sql, parameters, limits)
         return [self._snapshot.relation(self.name, keys)], sql, parameters, limits
 

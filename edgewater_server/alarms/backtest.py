@@ -27,6 +27,7 @@ from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
 from lake.expired_rows import find_complete_from_s, format_local_time
 from lake.names.references import is_missing_name_error
+from lake.query.expiry_notes import list_inputs
 
 from .lateness import SendIntervals
 from .occurrence import Occurrence
@@ -67,13 +68,7 @@ def _list_inputs(snapshot: InternalSnapshot, rule: AlarmRule) -> set[str]:
     """Return the tables whose rows the rule is replayed on, including those behind views of jobs."""
     if not (rule.table or rule.stream):
         return {READINGS, READINGS_TEXT} if rule.reading else {READINGS}
-
-    names, pending = set(), {(rule.table or rule.stream).lower()}
-    while pending:
-        names |= pending
-        views = [entry for entry in snapshot.catalog if entry.kind == "view" and entry.name in pending]
-        pending = {name for view in views for name in view.reads} - names
-    return names
+    return list_inputs(snapshot, (rule.table or rule.stream).lower())
 
 
 def backtest_rules(

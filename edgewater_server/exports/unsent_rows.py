@@ -16,10 +16,10 @@ import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import ResultExport
 from edgewater_server.alarms.delivery.destinations import Destination
-from lake.derived.determinism import is_deterministic
 from lake.derived.slicing import find_uncommitted_region
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits, run_query
+from lake.query.syntax.determinism import is_deterministic
 from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.query.views.saved_queries import parse_query
 from lake.tables.aggregate import is_mergeable

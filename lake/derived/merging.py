@@ -11,8 +11,7 @@ query or of a lookup table that changes the carried rows, a table shows its stor
 from __future__ import annotations
 
 import logging
-import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
@@ -54,8 +53,8 @@ class Merger:
         self._entries = {entry.name: entry for entry in snapshot.catalog if entry.kind == "stored"}
         self._merged: dict[str, MergedTable | None] = {}
 
-    def find_required(self, text: str) -> list[MergedTable]:
-        """Return the views for the stored tables that the lower-case SQL `text` names, each after those it reads."""
+    def find_required(self, names: Collection[str]) -> list[MergedTable]:
+        """Return the views for the stored tables among `names`, each after those it reads."""
         required: dict[str, MergedTable] = {}
 
         def require(name: str) -> Iterator[MergedTable]:
@@ -65,7 +64,7 @@ class Merger:
                 yield merged
 
         for name in self._entries:
-            if name in text and re.search(rf"\b{name}\b", text):
+            if name in names:
                 for merged in require(name):
                     required[merged.entry.name] = merged
         return [*required.values()]

@@ -16,7 +16,7 @@ from edgewater.errors import RejectError, quote_value
 from lake.derived.catalog import CatalogEntry
 from lake.derived.progress import REFRESH, Progress
 from lake.query.syntax.syntax_tree import walk_syntax_tree
-from lake.query.views.saved_queries import SavedQuery, find_referenced_tables, find_required_queries, parse_query
+from lake.query.views.saved_queries import find_referenced_tables, find_required_queries, parse_query
 from lake.query.views.wide_selection import select_wide_columns
 from lake.query.views.wide_view import WideColumn, apply_pins, is_named
 
@@ -70,10 +70,10 @@ def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> 
 
     Raise RejectError if that would need two meanings of one column, or too many columns.
     """
-    views = _list_views(snapshot, find_referenced_tables(reader, query))
+    views = find_required_queries(find_referenced_tables(reader, query), snapshot.saved_queries)
     text = "\n".join([query, *(view.query for view in views)]).lower()
     registered_reads = [name for entry in snapshot.catalog if entry.name == reader for name in entry.reads]
-    registered_views = _list_views(snapshot, registered_reads)
+    registered_views = find_required_queries(registered_reads, snapshot.saved_queries)
 
     pins = {column.name.lower(): (reader, column) for column in read_pins(snapshot, reader)}
     for view in views:
@@ -90,7 +90,3 @@ def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> 
     columns = apply_pins(snapshot.wide_columns(), [column for _, column in pins.values()], text)
     job_queries = {view.name: view.query for view in views} | {reader: query}
     return select_wide_columns(snapshot, columns, text, job_queries)
-
-
-def _list_views(snapshot: InternalSnapshot, tables: Iterable[str]) -> list[SavedQuery]:
-    return find_required_queries(" ".join(tables), snapshot.saved_queries)

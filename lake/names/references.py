@@ -10,8 +10,9 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.errors import UnknownColumnError, UnknownTableError
-from lake.query.macros.definitions import WINDOW_MACROS
-from lake.query.syntax.syntax_tree import find_macro_argument, walk_syntax_tree
+from lake.query.syntax.analysis import analyze_query, find_table_path
+from lake.query.syntax.determinism import CLOCK_KEYWORDS
+from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.query.views.all_readings_view import READINGS_ALL
 from lake.query.views.latest_view import LATEST
 from lake.query.views.saved_queries import find_referenced_tables, find_required_queries, parse_query
@@ -63,7 +64,7 @@ _KIND_BY_TABLE = {
     READINGS_ALL: Kind.ANY_READING,
 }
 """The tables whose column `name` holds the name of a reading."""
-_NOT_READINGS = {"device", "ts", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
+_NOT_READINGS = {"device", "ts", *CLOCK_KEYWORDS}
 
 _Node = dict[str, Any]
 
@@ -104,7 +105,8 @@ def list_query_references(setting: str, sql: str, job: str = "") -> list[Referen
 def is_missing_name_error(snapshot: InternalSnapshot, sql: str, error: Exception) -> bool:
     """Return True if `sql` failed only for a table or reading that does not exist, which is reported as a warning."""
     try:
-        texts = [sql, *(view.query for view in find_required_queries(sql, snapshot.saved_queries))]
+        views = find_required_queries(analyze_query(sql).possible_tables, snapshot.saved_queries)
+        texts = [sql, *(view.query for view in views)]
         references = [reference for text in texts for reference in list_query_references("the query", text)]
     except RejectError:
         return False  # The query has another fault, which the caller reports.
@@ -136,7 +138,7 @@ def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind,
     nodes = [*_own_nodes(select)]
     kind_by_column: dict[tuple[str, ...], Kind] = {}
     for node in nodes:
-        table = _source_table(node)
+        table = (find_table_path(node) or [""])[-1]
         if table in _KIND_BY_TABLE and table in tables:
             alias = (node["alias"] or table).lower()
             kind_by_column["name",] = kind_by_column[alias, "name"] = _KIND_BY_TABLE[table]
@@ -147,14 +149,6 @@ def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind,
         for operand in operands:
             if kind := kind_by_column.get(tuple(map(str.lower, operand.get("column_names", ())))):
                 yield from ((kind, name) for name in _strings(operands))
-
-
-def _source_table(node: _Node) -> str:
-    """Return the table that an item of a FROM clause reads, or "" for any other node."""
-    if node.get("type") == "TABLE_FUNCTION" and node["function"]["function_name"] in WINDOW_MACROS:
-        rows = (find_macro_argument(node, "rows") or {}).get("expression", {})
-        return "".join(rows.get("column_names", [])[-1:]).lower()
-    return str(node["table_name"]).lower() if node.get("type") == "BASE_TABLE" else ""
 
 
 def _strings(expressions: Iterable[_Node]) -> list[str]:

@@ -9,9 +9,8 @@ import pyarrow as pa
 
 from lake.devices.reading_settings import list_registry_names
 from lake.devices.registry_tables import ALL_DEVICES, LIMITS
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.computed_columns import list_computed_columns
-from lake.query.syntax.sql_parser import parse_sql
-from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.snapshot import Snapshot
 
 __all__ = ["add_units"]
@@ -53,10 +52,8 @@ def add_units(snapshot: Snapshot, rows: pa.Table, sql: str) -> pa.Table:
 
 def _group_tables_by_column(snapshot: Snapshot, sql: str) -> dict[str, list[str]]:
     """Return the tables that `sql` reads, by the lower-case name of each of their columns."""
-    nodes = walk_syntax_tree(parse_sql(sql))
-    tables = {node["table_name"].lower() for node in nodes if node.get("type") == "BASE_TABLE"}
     tables_by_column: dict[str, list[str]] = {}
-    for table in tables.intersection(snapshot.tables):
+    for table in analyze_query(sql).possible_tables.intersection(snapshot.tables):
         for column in snapshot.table(table).schema:
             tables_by_column.setdefault(column.name.lower(), []).append(table)
     return tables_by_column

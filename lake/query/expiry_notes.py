@@ -100,7 +100,7 @@ def _list_macro_bounds(sql: str) -> list[str]:
 
 def list_inputs(snapshot: InternalSnapshot, name: str) -> set[str]:
     """Return a table's name, or the names of the tables from which a view is computed."""
-    views = find_required_queries(name, snapshot.saved_queries)
+    views = find_required_queries([name], snapshot.saved_queries)
     names = {name, *(table for view in views for table in view.reads)}
     if {WIDE, READINGS_ALL}.intersection(names).difference(snapshot.tables, snapshot.saved_queries):
         names |= {READINGS, READINGS_TEXT}

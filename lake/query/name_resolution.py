@@ -1,18 +1,20 @@
-"""Decide which tables and views of a snapshot a query can read, from the names that occur in its text."""
+"""Decide which tables and views of a snapshot a query can read, from the names that `syntax/analysis.py` finds."""
 
 from __future__ import annotations
 
 import copy
 import re
 import time
+from collections.abc import Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from edgewater.protocol.streams import READINGS, READINGS_TEXT
+from edgewater.protocol.streams import MINUTES, PARTIALS_SUFFIX, READINGS, READINGS_TEXT
 from lake.derived.catalog import find_view_zone
 from lake.query.engine import QueryLimits, QueryParameters
 from lake.query.relations import Relation
 from lake.query.repeatable_inputs import allow_second_reads
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
 from lake.query.views.all_readings_view import READINGS_ALL, READINGS_ALL_SQL
 from lake.query.views.latest_view import LATEST, build_latest_relations, has_builtin_view
@@ -26,13 +28,11 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["prepare_query", "resolve_names"]
+__all__ = ["prepare_query", "resolve_names", "resolve_tables"]
 
 _HAS_FILTER = re.compile(r"\bwhere\b", re.IGNORECASE)
-_HOURS_NAME = re.compile(rf"\b{HOURS}\b")
 _LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
 _SHOW_TABLES = re.compile(r"\s*(show\s+(?:all\s+)?tables)[\s;]*", re.IGNORECASE)
-_REGISTRY_VIEW_NAME = re.compile(r"\b(devices|device_readings)\b")
 
 
 def prepare_query(
@@ -40,7 +40,7 @@ def prepare_query(
 ) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
     """Return the arguments with which the engine runs a user's query."""
     relations = resolve_names(snapshot, sql, limits.timezone)
-    if _LISTS_TABLES.search(sql):
+    if not analyze_query(sql).is_known and _LISTS_TABLES.search(sql):
         from lake.query.table_listing import build_unnamed_views
 
         relations += build_unnamed_views(snapshot, {relation.name for relation in relations}, limits)
@@ -76,28 +76,39 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "
 
     Without a zone, nothing is computed in advance, and only their columns are reliable.
     """
-    # Names are searched for in `text`: the SQL, and the SQL or the inputs of each view and macro that it uses.
-    saved = find_required_queries(sql, snapshot.saved_queries)
-    text = "\n".join([sql, *(query.query for query in saved)]).lower()
-    text = text.replace("mean_of", "mean_of readings_1m")
-    hours = _build_hours_relations(snapshot) if _HOURS_NAME.search(text) else []
+    analysis = analyze_query(sql)
+    macro_inputs = {MINUTES} if "mean_of" in analysis.possible_functions else set()
+    return resolve_tables(snapshot, analysis.possible_tables | macro_inputs, timezone, sql)
+
+
+def resolve_tables(
+    snapshot: InternalSnapshot, named: Collection[str], timezone: str | None, sql: str = ""
+) -> list[Relation]:
+    """Like `resolve_names()`, for a query that reads the tables and views `named`. `sql` selects columns of `wide`."""
+    # Each kind of view adds its inputs to `names`, before the kinds that it can read.
+    saved = find_required_queries(named, snapshot.saved_queries)
+    names = {*named}.union(*(analyze_query(query.query).possible_tables for query in saved))
+    hours = _build_hours_relations(snapshot) if HOURS in names else []
     if hours:
-        text += f" {STORED_HOURS} readings_1m"
-    merged = snapshot.find_merged_tables(text)
-    text = "\n".join([text, *(name for table in merged for name in table.reads)])
-    uses_all = READINGS_ALL in text and has_builtin_view(snapshot, READINGS_ALL)
-    if uses_all:
-        text += f" {READINGS} {READINGS_TEXT}"
+        names |= {STORED_HOURS, MINUTES}
+    merged = snapshot.find_merged_tables(names)
+    names.update(*(table.reads for table in merged))
 
     tables = snapshot.tables
-    uses_wide = WIDE not in tables and re.search(rf"\b{WIDE}\b", text) is not None
-    uses_registry = _REGISTRY_VIEW_NAME.search(text) is not None
-    relations = _build_table_relations(snapshot, text, uses_wide=uses_wide, uses_registry=uses_registry)
+    uses_all = READINGS_ALL in names and has_builtin_view(snapshot, READINGS_ALL)
+    uses_wide = WIDE in names and WIDE not in tables
+    uses_registry = not names.isdisjoint(("devices", "device_readings"))
+    if uses_all or uses_wide:
+        names |= {READINGS, READINGS_TEXT}
+    if uses_registry:
+        names |= {READINGS, "edgewater_devices", "edgewater_limits"}
+    relations = _build_table_relations(snapshot, names)
 
+    text = "\n".join([sql, *(query.query for query in saved)]).lower()
     wide_columns = snapshot.wide_columns() if uses_wide else []
     if uses_wide:
         relations[WIDE] = _build_wide_relation(snapshot, wide_columns, text, saved)
-    elif WIDE not in tables and (relations[READINGS].files or relations[READINGS].rows is not None):
+    elif WIDE not in tables and READINGS in tables and any(READINGS in name for name in names):
         # If the user takes a reading's name for a column, the error then points to `wide`.
         relations[READINGS] = replace(relations[READINGS], names=lambda: snapshot.distinct_values(READINGS))
 
@@ -108,7 +119,7 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "
         from lake.devices.registry_tables import DEVICES, build_registry_relations
 
         views += build_registry_relations(tables, snapshot.stored_columns(DEVICES), snapshot.devices())
-    if re.search(rf"\b{LATEST}\b", text) and has_builtin_view(snapshot, LATEST):
+    if LATEST in names and has_builtin_view(snapshot, LATEST):
         views += build_latest_relations(snapshot)
 
     view_zones = {query.name: find_view_zone(snapshot.catalog, query.name) for query in saved}
@@ -125,26 +136,14 @@ def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "
         return [*relations.values(), *views]
     from lake.query.views.view_zones import keep_view_zones
 
-    return keep_view_zones([*relations.values(), *views], in_other_zones, sql, timezone)
+    return keep_view_zones([*relations.values(), *views], {*in_other_zones}.intersection(named), timezone)
 
 
-def _build_table_relations(
-    snapshot: InternalSnapshot, text: str, *, uses_wide: bool, uses_registry: bool
-) -> dict[str, Relation]:
-    """Return a relation for every table, by name.
-
-    Files are listed only for the tables that `text` names and for the inputs of the built-in views that it uses. A
-    query that reaches another table indirectly gets an error.
-    """
-    view_inputs: set[str] = set()
-    if uses_wide:
-        view_inputs |= {READINGS, READINGS_TEXT}
-    if uses_registry:
-        view_inputs |= {READINGS, "edgewater_devices", "edgewater_limits"}
-
+def _build_table_relations(snapshot: InternalSnapshot, names: Collection[str]) -> dict[str, Relation]:
+    """Return a relation for every table. Only those in `names` get their files, and reading another is an error."""
     relations = {}
     for table in sorted({*snapshot.tables, *BUILTIN_TABLES}):
-        is_read = table in text or table in view_inputs
+        is_read = table in names or table + PARTIALS_SUFFIX in names
         relations[table] = snapshot.relation_with_files(table, snapshot.files(table) if is_read else None)
     return relations
 

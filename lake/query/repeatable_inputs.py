@@ -10,19 +10,18 @@ sample or a volatile function. Anything else, such as a LIMIT or `any_value()`, 
 from __future__ import annotations
 
 import copy
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from lake.derived.determinism import VOLATILE_FUNCTIONS
 from lake.query.relations import Relation
+from lake.query.syntax.analysis import may_call
+from lake.query.syntax.determinism import VOLATILE_FUNCTIONS
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
 
 __all__ = ["allow_second_reads"]
 
 _HOLDING_MACROS = ("resample", "time_weighted_avg", "time_in_state")
-_MAY_CALL = re.compile(rf'\b({"|".join(_HOLDING_MACROS)})"?\s*\(', re.IGNORECASE)
 _SECOND_INPUT = "rows_again"
 _COPY_SUFFIX = "_edgewater_again"
 _PLAIN_SOURCES = ("SUBQUERY", "EXPRESSION_LIST", "EMPTY")
@@ -45,7 +44,7 @@ def allow_second_reads(relations: Sequence[Relation], sql: str) -> tuple[list[Re
 
 
 def _rewrite_calls(sql: str, relations: Mapping[str, Relation]) -> str:
-    root = _parse_select(sql) if _MAY_CALL.search(sql) else None
+    root = _parse_select(sql) if may_call(sql, _HOLDING_MACROS) else None
     if root is None:
         return sql
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,11 @@ class SnapshotPlanner:
         from lake.query.name_resolution import resolve_names
 
         return resolve_names(snapshot, sql, timezone)
+
+    def resolve_tables(self, snapshot: InternalSnapshot, named: Collection[str], timezone: str) -> list[Relation]:
+        from lake.query.name_resolution import resolve_tables
+
+        return resolve_tables(snapshot, named, timezone)
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits

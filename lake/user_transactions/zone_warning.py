@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.project import DATA_DIRECTORY, SETTINGS_FILE, find_settings_file, read_project_timezone
 from lake.location import LAKE_SUBFOLDER, locate_lake
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, name_parameters, walk_syntax_tree
 from lake.transaction_log.records import Column
@@ -60,9 +61,8 @@ class ZoneWarning:
 
     def check_query(self, snapshot: InternalSnapshot, sql: str, parameters: Sequence[object] | None) -> None:
         if self._expression is None and self._local_zone != "UTC":
-            columns = [
-                column for table in snapshot.tables if table in sql.lower() for column in snapshot.columns(table)
-            ]
+            tables = analyze_query(sql).possible_tables.intersection(snapshot.tables)
+            columns = [column for table in tables for column in snapshot.columns(table)]
             time_columns = {*_list_time_columns(columns), *_TIME_COLUMNS_OF_VIEWS}
             self._expression = _find_zone_dependence(parse_sql(sql), parameters, time_columns)
 

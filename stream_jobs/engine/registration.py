@@ -20,7 +20,6 @@ from lake.commits import Commits
 from lake.derived.catalog import KIND_NAMES, CatalogEntry, find_job_id, find_view_zone
 from lake.derived.catalog_change import CatalogChange, change_catalog
 from lake.derived.catalog_listing import list_entries
-from lake.derived.determinism import check_determinism
 from lake.derived.horizons import find_refusal, read_retentions
 from lake.derived.inlining import inline_query
 from lake.derived.pinned_columns import inherit_pins
@@ -37,7 +36,7 @@ from lake.derived.release import (
 )
 from lake.derived.view_pins import record_view_pins
 from lake.query.syntax.syntax_tree import format_query
-from lake.query.views.saved_queries import find_referenced_tables
+from lake.query.views.saved_queries import check_determinism, find_referenced_tables
 from lake.query.views.wide_view import WIDE
 from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier

@@ -16,7 +16,6 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from lake.derived.catalog import CatalogEntry
 from lake.derived.catalog_listing import list_entries
-from lake.derived.determinism import check_determinism
 from lake.derived.plan import Plan
 from lake.derived.planner import list_views, plan_query
 from lake.derived.result_types import find_storable_columns
@@ -30,7 +29,7 @@ from lake.query.syntax.sql_parser import name_sql_types
 from lake.query.syntax.syntax_tree import name_macro_inputs
 from lake.query.views.all_readings_view import READINGS_ALL
 from lake.query.views.query_lint import lint_query
-from lake.query.views.saved_queries import check_query, find_referenced_tables
+from lake.query.views.saved_queries import check_determinism, check_query, find_referenced_tables
 from lake.query.views.view_zones import view_differs_in_zone
 from lake.query.views.wide_view import WIDE
 from lake.stores.storage import DirectoryStorage

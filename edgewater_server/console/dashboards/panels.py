@@ -41,9 +41,8 @@ from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.query.expiry_notes import explain_expired
 from lake.query.fixed_interval import FixedInterval
-from lake.query.syntax.sql_parser import parse_sql
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import list_parameters
-from lake.query.views.saved_queries import list_table_names
 
 from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import (
@@ -382,7 +381,7 @@ class _PanelReader:
         if not self._job_delays:
             return {}
 
-        tables = list_table_names(parse_sql(panel.sql)) if isinstance(panel, SqlPanel) else [get_stream(panel)]
+        tables = analyze_query(panel.sql).tables if isinstance(panel, SqlPanel) else [get_stream(panel)]
         is_limited = self._fleet.visible is not None
         delays = select_delays(self._job_delays, self._snapshot.catalog, tables, is_limited=is_limited)
         return {"delays": delays} if delays else {}

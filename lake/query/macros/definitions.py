@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-
 from lake.query.macros.local_clock import subtract_elapsed
 from lake.query.macros.series_macros import SERIES_MACROS
 
-__all__ = ["MACROS", "WINDOW_MACROS", "get_macro_name", "uses_macros"]
+__all__ = ["MACROS", "MACRO_NAMES", "WINDOW_MACROS", "get_macro_name"]
 
 WINDOW_MACROS = {
     "hop": ("rows", "every", "length"),
@@ -52,14 +49,10 @@ MACROS = (
     GROUP BY device""",  # noqa: S608 - constants
     *SERIES_MACROS,
 )
-_MACRO_CALL = re.compile(rf'\b({"|".join(WINDOW_MACROS)}|approx_percentile|mean_of)"?\s*\(', re.IGNORECASE)
+MACRO_NAMES = (*WINDOW_MACROS, "approx_percentile", "mean_of")
+"""The macros that queries call."""
 
 
 def get_macro_name(statement: str) -> str:
     """Return the name that one of the `MACROS` defines."""
     return statement[: statement.index("(")].rsplit(maxsplit=1)[-1]
-
-
-def uses_macros(texts: Sequence[str]) -> bool:
-    """Return True if any of the queries calls one of the `MACROS`."""
-    return any(_MACRO_CALL.search(text) for text in texts)

@@ -7,7 +7,7 @@ another zone is created in the macro's schema.
 
 from __future__ import annotations
 
-from lake.query.macros.definitions import uses_macros
+from lake.query.macros.definitions import MACRO_NAMES
 from lake.query.macros.local_clock import (
     DUCKDB_BUCKET,
     SESSION_ZONE,
@@ -17,6 +17,7 @@ from lake.query.macros.local_clock import (
     subtract_elapsed,
     window_start,
 )
+from lake.query.syntax.analysis import may_call
 
 __all__ = ["CREATE_LOCAL_BUCKETS", "LOCAL_SCHEMA", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
 
@@ -62,4 +63,4 @@ USE_LOCAL_BUCKETS = "SET search_path = 'local_time,main'"
 
 def needs_local_buckets(sql: str, timezone: str) -> bool:
     """Return True if `sql` may call `time_bucket()`, itself or through a macro, in a zone other than UTC."""
-    return timezone != "UTC" and ("time_bucket" in sql.lower() or uses_macros([sql]))
+    return timezone != "UTC" and ("time_bucket" in sql.lower() or may_call(sql, MACRO_NAMES))

@@ -10,13 +10,12 @@ from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from lake.query.syntax.sql_parser import parse_current_query
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
-from lake.query.syntax.table_functions import ALLOWED_TABLE_FUNCTIONS, REFUSED_TABLE_FUNCTIONS
+from lake.query.syntax.table_functions import ALLOWED_TABLE_FUNCTIONS, BINDS_SQL, REFUSED_TABLE_FUNCTIONS
 
 __all__ = ["reject_hidden_writes"]
 
 _CACHED_QUERIES_MAX = 64
-_BINDS_SQL = "json_serialize_plan"
-_WORDS_TO_CHECK = ('"error":true', '"table_function"', '"copy_query_node"', _BINDS_SQL)
+_WORDS_TO_CHECK = ('"error":true', '"table_function"', '"copy_query_node"', BINDS_SQL)
 """A tree whose JSON has none of these is not decoded, so it may be deeper than Python's recursion limit."""
 _READS_ONLY = "a query reads the lake's tables and nothing else"
 
@@ -41,7 +40,7 @@ def reject_hidden_writes(select: str) -> None:
             raise RejectError(f"{_READS_ONLY}: COPY writes a file; use `edgewater lake query --output FILE`")
         if node.get("type") == "TABLE_FUNCTION":
             _check_table_function(node["function"].get("function_name", "").lower())
-        if node.get("function_name", "").lower() in ("query", _BINDS_SQL):
+        if node.get("function_name", "").lower() in ("query", BINDS_SQL):
             reject_hidden_writes(_get_sql_argument(node))
 
 
@@ -62,7 +61,7 @@ def _check_table_function(name: str) -> None:
 def _get_sql_argument(call: Node) -> str:
     function = call["function_name"].lower()
     # In `text.json_serialize_plan()`, the parser takes the column with the SQL for a schema.
-    may_be_method = function == _BINDS_SQL and call["schema"]
+    may_be_method = function == BINDS_SQL and call["schema"]
 
     match call["arguments"]:
         case [{"name": "", "expression": {"class": "CONSTANT", "literal": {"text": sql}}}, *_] if not may_be_method:

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
 from lake.query.macros.definitions import WINDOW_MACROS
-from lake.query.syntax.sql_parser import format_sql_from_json, parse_sql_to_json
+from lake.query.syntax.sql_parser import format_sql_from_json, parse_sql, parse_sql_to_json
 
 __all__ = [
     "Node",
+    "find_argument",
     "find_macro_argument",
     "format_expression",
     "format_query",
@@ -26,7 +26,7 @@ __all__ = [
 
 Node = dict[str, Any]
 
-_MAY_HAVE_INLINE_INPUT = re.compile(rf"\b({'|'.join(WINDOW_MACROS)})\s*\(\s*\(|\brows\s*(:=|=>)\s*\(", re.IGNORECASE)
+_CACHED_QUERIES_MAX = 64
 
 
 def walk_syntax_tree(tree: object) -> Iterator[Node]:
@@ -71,9 +71,13 @@ def select_parameters(sql: str, values: Mapping[str, object]) -> dict[str, objec
 
 def find_macro_argument(table_function: Node, parameter: str) -> Node | None:
     """Return the argument that a call of a window macro has for `parameter`. Its `expression` is the value."""
-    function = table_function["function"]
-    position = WINDOW_MACROS[function["function_name"]].index(parameter)
-    arguments: list[Node] = function["arguments"]
+    call = table_function["function"]
+    return find_argument(call, parameter, WINDOW_MACROS[call["function_name"]].index(parameter))
+
+
+def find_argument(call: Node, parameter: str, position: int) -> Node | None:
+    """Return the argument that a call gives by the name `parameter`, or else at `position`."""
+    arguments: list[Node] = call["arguments"]
     named = [argument for argument in arguments if (argument.get("name") or "").lower() == parameter]
     return next(iter(named or [argument for argument in arguments if not argument.get("name")][position:]), None)
 
@@ -92,11 +96,13 @@ def format_expression(expression: Node) -> str:
     return f"({format_query(select).removeprefix('SELECT ')})"
 
 
+@lru_cache(_CACHED_QUERIES_MAX)
 def name_macro_inputs(sql: str) -> str:
     """Return `sql` in a form that DuckDB can run even if it gives a subquery to a window macro."""
-    if not _MAY_HAVE_INLINE_INPUT.search(sql):
+    text = sql.lower()
+    if not any(macro in text for macro in WINDOW_MACROS):
         return sql
-    statements = json.loads(parse_sql_to_json(sql)).get("statements", ())
+    statements = parse_sql(sql).get("statements", ())
     if len(statements) != 1 or not any(map(_has_inline_input, walk_syntax_tree(statements))):
         return sql
     return format_query(statements[0]["node"])

@@ -17,12 +17,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from lake.derived.determinism import is_deterministic
-from lake.query.macros.definitions import WINDOW_MACROS
+from lake.query.syntax.analysis import find_table_path
+from lake.query.syntax.determinism import is_deterministic
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import (
     Node,
-    find_macro_argument,
     format_expression,
     format_query,
     parse_template,
@@ -49,7 +48,6 @@ _INTERVAL_UNITS = ("microsecond", "millisecond", "second", "minute", "hour", "da
 _ARITHMETIC = {"+", "-", "*", "/", "trunc", *(f"to_{unit}s" for unit in _INTERVAL_UNITS)}
 _ARITHMETIC_CLASSES = {"CONSTANT", "PARAMETER", "CAST", "TYPE", "FUNCTION"}
 _CONSTANT_CLASSES = _ARITHMETIC_CLASSES | {"OPERATOR", "CASE", "COMPARISON", "CONJUNCTION", "BETWEEN"}
-_TABLELESS_FUNCTIONS = {"range", "generate_series", "unnest"}
 _YEAR = re.compile(r"\s*\d{4}\D")
 _GREATER = {"COMPARE_GREATERTHAN", "COMPARE_GREATERTHANOREQUALTO"}
 _LESS = {"COMPARE_LESSTHAN", "COMPARE_LESSTHANOREQUALTO"}
@@ -221,15 +219,10 @@ def _list_filtered_tables(item: Node) -> Iterator[Node]:
 
 def _find_input_table(call: Node) -> str | None:
     """Return the table whose name a table function is given, or None if it reads none or a subquery."""
-    name = call["function"].get("function_name")
-    if name in _TABLELESS_FUNCTIONS:
-        return None
-
-    argument = find_macro_argument(call, "rows") if name in WINDOW_MACROS else None
-    if argument is None or argument["expression"]["class"] not in ("SUBQUERY", "COLUMN_REF"):
+    path = find_table_path(call)
+    if path is None or call["function"]["function_name"] == "mean_of":  # It reads a table that it is not given.
         raise _UnsupportedError
-    path = argument["expression"].get("column_names")
-    return str(path[-1]).lower() if path else None
+    return path[-1] if path else None
 
 
 def _is_arithmetic(tree: object) -> bool:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
-from .saved_queries import SavedQuery, list_table_names, parse_query
+from .saved_queries import SavedQuery, find_required_queries, parse_query
 
 __all__ = ["lint_query", "lint_row_order"]
 
@@ -35,19 +35,15 @@ def lint_row_order(sql: str, views: Mapping[str, SavedQuery]) -> list[str]:
 
     The other findings of `lint_query()` are normal in an ad hoc query, which may be about one device.
     """
+    queries = {"": sql}
+    for view in find_required_queries(analyze_query(sql).tables, views):
+        queries[f"view {view.name} of job {view.job}: "] = view.query
+
     warnings = []
-    unread = dict(views)
-    pending = [("", sql)]
-    while pending:
-        prefix, text = pending.pop()
+    for prefix, text in queries.items():
         tree = parse_sql(text)
         calls = [node for node in walk_syntax_tree(tree) if node.get("function_name") in _PICKING_FUNCTIONS]
         warnings += [prefix + _advise_order(call) for call in calls if _lacks_order(call)]
-
-        with suppress(RecursionError):  # DuckDB runs deeper expressions than this can follow.
-            for name in sorted(unread.keys() & list_table_names(tree)):
-                view = unread.pop(name)
-                pending.append((f"view {name} of job {view.job}: ", view.query))
     return [*dict.fromkeys(warnings)]
 
 

@@ -14,8 +14,7 @@ Limits: a query has at most `TEXT_MAX` characters.
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -23,56 +22,34 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
-from lake.query.macros.definitions import WINDOW_MACROS
-from lake.query.syntax.syntax_tree import find_macro_argument, walk_syntax_tree
+from lake.query.syntax.analysis import QueryAnalysis, analyze_query
+from lake.query.syntax.determinism import CLOCK_KEYWORDS, explain_nondeterminism
+from lake.query.syntax.sql_parser import parse_current_query
 from lake.tables.schema import JOB_TABLES
 
 __all__ = [
-    "HASH_ADVICE",
     "JOB_TABLES",
     "SCHEMA",
     "TEXT_MAX",
     "SavedQuery",
+    "check_determinism",
     "check_query",
     "find_referenced_tables",
     "find_required_queries",
-    "list_table_names",
     "load_saved_queries",
     "parse_query",
 ]
 
 TEXT_MAX = 100_000
-HASH_ADVICE = (
-    "compute the value from the row, for example with hash(device, ts) >> 1 for an id, or hash(device, ts) / 2 ** 64 "
-    "for a number from 0 to 1"
-)
 _CACHED_TREES_MAX = 256
 SCHEMA = pa.schema([(name, pa.string()) for name in ("name", "query", "job", "reads")])
 """The schema of `job_tables`. `reads` is a comma-separated list of table names."""
 
-_NONDETERMINISTIC_FUNCTIONS = {
-    "now",
-    "random",
-    "uuid",
-    "gen_random_uuid",
-    "uuidv4",
-    "uuidv7",
-    "today",
-    "current_timestamp",
-    "current_date",
-    "current_time",
-    "localtime",
-    "localtimestamp",
-    "get_current_timestamp",
-    "get_current_time",
-    "transaction_timestamp",
-    "mean_of",
-    "setseed",
-    "nextval",
-    "currval",
+_REFUSED_IN_VIEWS = CLOCK_KEYWORDS | {
+    *("now", "today", "get_current_timestamp", "get_current_time", "transaction_timestamp", "mean_of"),
+    *("random", "uuid", "gen_random_uuid", "uuidv4", "uuidv7", "setseed", "nextval", "currval"),
 }
-_CLOCK_KEYWORDS = {"current_timestamp", "current_date", "current_time", "localtime", "localtimestamp"}
-"""Functions that are called without parentheses, unless a column has the same name."""
+"""Views have always been allowed the rest of what is not deterministic, such as `ago()` and samples."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,8 +62,8 @@ class SavedQuery:
     reads: tuple[str, ...] = ()
 
 
-def find_required_queries(sql: str, saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:
-    """Return the saved queries that `sql` may read, each after its own dependencies."""
+def find_required_queries(names: Collection[str], saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:
+    """Return the saved queries among `names` and those that they read, each after its own dependencies."""
     required: list[SavedQuery] = []
     seen: set[str] = set()
 
@@ -97,9 +74,8 @@ def find_required_queries(sql: str, saved: Mapping[str, SavedQuery]) -> list[Sav
                 require(dependency)
             required.append(saved[name])
 
-    text = sql.lower()
     for name in saved:
-        if name in text and re.search(rf"\b{re.escape(name)}\b", text):
+        if name in names:
             require(name)
     return required
 
@@ -108,52 +84,31 @@ def check_query(table: str, query: str) -> None:
     """Raise RejectError if `query` is too long, is not one SELECT, or is not deterministic."""
     if len(query) > TEXT_MAX:
         raise LimitError(f"characters of the query of {table}", len(query), TEXT_MAX, "make several tables of it")
-    for node in walk_syntax_tree(parse_query(table, query)):
-        names = {node.get("function_name")}
-        if node.get("type") == "COLUMN_REF":
-            names |= _CLOCK_KEYWORDS & {str(node["column_names"][-1]).lower()}
-        if nondeterministic := _NONDETERMINISTIC_FUNCTIONS & names:
-            name = nondeterministic.pop()
-            call = name if name in _CLOCK_KEYWORDS else f"{name}()"
-            is_random = "random" in name or "uuid" in name
-            advice = HASH_ADVICE if is_random else "use ts, or received_at for when the row came"
-            raise RejectError(f"{table}: {call} is not deterministic; {advice}")
+    for name in _analyze_definition(table, query).nondeterminism:
+        if name in _REFUSED_IN_VIEWS:
+            raise RejectError(f"{table}: {explain_nondeterminism(name)}")
+
+
+def check_determinism(table: str, query: str) -> None:
+    """Raise RejectError if `query` reads the clock, calls a volatile function or takes a sample."""
+    if names := _analyze_definition(table, query).nondeterminism:
+        raise RejectError(explain_nondeterminism(names[0]))
 
 
 def find_referenced_tables(table: str, query: str) -> list[str]:
     """Return the tables that `query` names, in order. Raise RejectError if it is not one SELECT."""
-    return [*dict.fromkeys(list_table_names(parse_query(table, query)))]
+    return [*_analyze_definition(table, query).tables]
 
 
-def list_table_names(item: Any, ctes: frozenset[str] = frozenset()) -> Iterator[str]:
-    """Yield the table names in a part of a tree. A CTE hides only an unqualified name after its definition."""
-    if isinstance(item, list):
-        for element in item:
-            yield from list_table_names(element, ctes)
-    if not isinstance(item, dict):
-        return
-    for entry in (item.get("cte_map") or {}).get("map", ()):
-        name = entry["key"].lower()
-        definition = entry["value"]
-        is_recursive = definition["query_node"]["type"] == "RECURSIVE_CTE_NODE"
-        yield from list_table_names(definition, ctes | {name} if is_recursive else ctes)
-        ctes |= {name}
-    path = []
-    if item.get("type") == "BASE_TABLE":
-        path = item["qualified_name"]["path"]
-    elif item.get("type") == "TABLE_FUNCTION" and item["function"]["function_name"] in WINDOW_MACROS:
-        path = (find_macro_argument(item, "rows") or {}).get("expression", {}).get("column_names", [])
-    if len(path) > 1 or (path and path[0].lower() not in ctes):
-        yield path[-1].lower()
-    yield from list_table_names([value for key, value in item.items() if key != "cte_map"], ctes)
+def _analyze_definition(table: str, query: str) -> QueryAnalysis:
+    parse_query(table, query)
+    return analyze_query(query)
 
 
 @lru_cache(_CACHED_TREES_MAX)
 def parse_query(table: str, query: str) -> Any:
     """Return DuckDB's syntax tree of `query`. Raise RejectError if it is not one SELECT."""
-    from lake.query.syntax.sql_parser import parse_sql_to_json
-
-    tree = json.loads(parse_sql_to_json(query))
+    tree = json.loads(parse_current_query(query))
     if tree["error"]:
         raise RejectError(f"{table}: {tree['error_message']}; a table is one SELECT")
     if len(tree["statements"]) != 1:

@@ -77,7 +77,7 @@ def restrict_times(
         return relations
 
     try:
-        merged = snapshot.find_merged_tables(" ".join(relation.name for relation in relations if relation.select))
+        merged = snapshot.find_merged_tables({relation.name for relation in relations if relation.select})
         needs_range = any(_needs_range(snapshot, read, merged) for read in reads)
         if not (needs_range or _gains_from_fewer_files(relations)) or _hides_clock(relations):
             return relations

@@ -21,7 +21,6 @@ from functools import lru_cache
 from edgewater.errors import RejectError
 from lake.query.engine import QueryLimits, run_query
 from lake.query.relations import Relation
-from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
@@ -39,13 +38,13 @@ _Definition = tuple[str, tuple[Column, ...], str | None, str, str]
 """A relation without its rows: its name, columns, SELECT, job and zone."""
 
 
-def keep_view_zones(relations: list[Relation], views: Collection[str], sql: str, timezone: str) -> list[Relation]:
-    """Return `relations`, with those `views` materialized that `sql` reads and that may differ in `timezone`.
+def keep_view_zones(relations: list[Relation], views: Collection[str], timezone: str) -> list[Relation]:
+    """Return `relations`, with those of the query's `views` materialized that may differ in `timezone`.
 
     A view that only other views read needs nothing: if it depends on the zone, so do they, and registration has
     made sure that their zone is the same.
     """
-    names = {name for name in _find_read_views(sql, views) if view_differs_in_zone(relations, name, timezone)}
+    names = {name for name in views if view_differs_in_zone(relations, name, timezone)}
     return [replace(item, is_materialized=True) if item.name in names else item for item in relations]
 
 
@@ -59,23 +58,6 @@ def _to_definition(relation: Relation) -> _Definition:
     if relation.is_materialized:
         return relation.name, relation.columns, None, "", "UTC"  # It is computed already, so it counts as a table.
     return relation.name, relation.columns, relation.select, relation.job, relation.timezone
-
-
-def _find_read_views(sql: str, views: Collection[str]) -> set[str]:
-    """Return the `views` that `sql` may read. A view named `days` must not be computed for `INTERVAL '7 days'`."""
-    tree = json.loads(parse_sql_to_json(sql))
-    if tree["error"]:
-        return {*views}
-
-    names: list[str] = []
-    for node in walk_syntax_tree(tree):
-        names.append(node.get("table_name", ""))
-        if node.get("type") == "TABLE_FUNCTION":
-            if node["function"].get("function_name", "").lower() in ("query", "query_table"):
-                return {*views}
-            for argument in walk_syntax_tree(node["function"]):
-                names += [*argument.get("column_names", ()), argument.get("text", "")]
-    return {name.lower().rpartition(".")[2].strip('"') for name in names} & {*views}
 
 
 @lru_cache(_CACHED_PLANS_MAX)

@@ -15,8 +15,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from lake.derived.determinism import is_deterministic
 from lake.query.engine import QueryParameters
+from lake.query.syntax.determinism import is_deterministic
 from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.query.syntax.syntax_tree import (
     Node,

@@ -11,8 +11,8 @@ import lake
 from edgewater.errors import RejectError, StopError
 from edgewater.testing import JobKit
 from lake.commits import open_commits
-from lake.derived.determinism import VOLATILE_FUNCTIONS
 from lake.query.errors import UnknownTableError
+from lake.query.syntax.determinism import VOLATILE_FUNCTIONS
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
