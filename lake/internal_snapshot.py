@@ -49,9 +49,9 @@ class MergedViews(Protocol):
 class QueryPlanner(Protocol):
     """Decides what a query reads. `query/snapshot_planner.py` implements it."""
 
-    def resolve_names(self, snapshot: InternalSnapshot, sql: str, timezone: str | None) -> list[Relation]: ...
-
-    def resolve_tables(self, snapshot: InternalSnapshot, named: Collection[str], timezone: str) -> list[Relation]: ...
+    def resolve_names(
+        self, snapshot: InternalSnapshot, sql: str, timezone: str | None, named: Collection[str] | None = None
+    ) -> list[Relation]: ...
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
@@ -232,7 +232,7 @@ class InternalSnapshot(SnapshotFiles):
         """
         from lake.query.engine import run_query
 
-        relations = [*relations, *self.planner.resolve_tables(self, {*reads}, limits.timezone)]
+        relations = [*relations, *self.planner.resolve_names(self, "", limits.timezone, {*reads})]
         return run_query(relations, sql, parameters, limits, is_checked=True)
 
     def find_merged_tables(self, names: Collection[str]) -> list[MergedTable]:

@@ -143,8 +143,11 @@ def find_job_id(catalog: Iterable[CatalogEntry], job_name: str) -> str | None:
     return next((entry.job for entry in catalog if entry.job_name == job_name), None)
 
 
-def sort_by_dependency(reads: Mapping[str, Iterable[str]]) -> list[str]:
-    """Return the keys of `reads`, each after those that it reads. A cycle is cut at an arbitrary place."""
+def sort_by_dependency(reads: Mapping[str, Iterable[str]], roots: Iterable[str] | None = None) -> list[str]:
+    """Return the keys of `reads` that `roots` need, by default all, each after those that it reads.
+
+    A cycle is cut at an arbitrary place.
+    """
     ordered: list[str] = []
     seen: set[str] = set()
 
@@ -155,6 +158,6 @@ def sort_by_dependency(reads: Mapping[str, Iterable[str]]) -> list[str]:
                 visit(dependency)
             ordered.append(name)
 
-    for name in reads:
+    for name in reads if roots is None else roots:
         visit(name)
     return ordered

@@ -16,12 +16,12 @@ from edgewater.errors import LimitError, RejectError
 from lake.derived.sources import get_input_name
 from lake.query.macros.definitions import WINDOW_MACROS
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, parse_template, walk_syntax_tree
+from lake.query.syntax.table_functions import TABLELESS_FUNCTIONS
 from lake.query.views.saved_queries import parse_query
 
 __all__ = ["TABLES_MAX", "inline_query", "list_scans"]
 
 TABLES_MAX = 200
-_PURE_TABLE_FUNCTIONS = {"range", "generate_series", "unnest", "repeat", "repeat_row", "json_each", "json_tree"}
 
 
 class _ExpandedCte(NamedTuple):
@@ -133,7 +133,7 @@ class _Inliner:
 def _with_subquery_input(call: Node) -> Node:
     """Return a call of a table function in which the input of a window macro is a subquery instead of a name."""
     name = call["function"]["function_name"]
-    if name in _PURE_TABLE_FUNCTIONS:
+    if name in TABLELESS_FUNCTIONS:
         return call
     if name not in WINDOW_MACROS:
         raise RejectError(f"changes to what {name}() reads cannot be tracked; name the tables after FROM")

@@ -15,8 +15,9 @@ from msgspec.structs import replace
 from edgewater.errors import RejectError, quote_value
 from lake.derived.catalog import CatalogEntry
 from lake.derived.progress import REFRESH, Progress
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import walk_syntax_tree
-from lake.query.views.saved_queries import find_referenced_tables, find_required_queries, parse_query
+from lake.query.views.saved_queries import find_required_queries, parse_query
 from lake.query.views.wide_selection import select_wide_columns
 from lake.query.views.wide_view import WideColumn, apply_pins, is_named
 
@@ -70,7 +71,7 @@ def list_reader_columns(snapshot: InternalSnapshot, reader: str, query: str) -> 
 
     Raise RejectError if that would need two meanings of one column, or too many columns.
     """
-    views = find_required_queries(find_referenced_tables(reader, query), snapshot.saved_queries)
+    views = find_required_queries(analyze_query(query).tables, snapshot.saved_queries)
     text = "\n".join([query, *(view.query for view in views)]).lower()
     registered_reads = [name for entry in snapshot.catalog if entry.name == reader for name in entry.reads]
     registered_views = find_required_queries(registered_reads, snapshot.saved_queries)

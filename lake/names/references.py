@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import PARTIALS_SUFFIX
@@ -12,12 +12,12 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.errors import UnknownColumnError, UnknownTableError
 from lake.query.syntax.analysis import analyze_query, find_table_path
 from lake.query.syntax.determinism import CLOCK_KEYWORDS
-from lake.query.syntax.syntax_tree import walk_syntax_tree
+from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
+from lake.query.table_listing import BUILTIN_VIEWS
 from lake.query.views.all_readings_view import READINGS_ALL
-from lake.query.views.latest_view import LATEST
-from lake.query.views.saved_queries import find_referenced_tables, find_required_queries, parse_query
+from lake.query.views.saved_queries import find_required_queries, parse_query
 from lake.query.views.wide_view import WIDE
-from lake.tables.schema import BUILTIN_TABLES, HOURS
+from lake.tables.schema import BUILTIN_TABLES
 
 __all__ = [
     "Kind",
@@ -55,7 +55,6 @@ class Reference(NamedTuple):
     job: str = ""
 
 
-_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _KIND_BY_TABLE = {
     "readings": Kind.READING,
     "readings_1m": Kind.READING,
@@ -65,8 +64,6 @@ _KIND_BY_TABLE = {
 }
 """The tables whose column `name` holds the name of a reading."""
 _NOT_READINGS = {"device", "ts", *CLOCK_KEYWORDS}
-
-_Node = dict[str, Any]
 
 
 def list_retention_references(setting: str, tables: Iterable[str]) -> list[Reference]:
@@ -78,7 +75,7 @@ def list_queryable_tables(snapshot: InternalSnapshot) -> set[str]:
     """Return the names of all tables and views that a query can read."""
     stored = {*snapshot.tables, *BUILTIN_TABLES}
     mergeable = [table for table in stored if any(column.fold for column in snapshot.columns(table))]
-    return {*stored, *(table + PARTIALS_SUFFIX for table in mergeable), *_VIEWS, *snapshot.saved_queries}
+    return {*stored, *(table + PARTIALS_SUFFIX for table in mergeable), *BUILTIN_VIEWS, *snapshot.saved_queries}
 
 
 def list_query_references(setting: str, sql: str, job: str = "") -> list[Reference]:
@@ -89,7 +86,7 @@ def list_query_references(setting: str, sql: str, job: str = "") -> list[Referen
     """
     nodes = [*walk_syntax_tree(parse_query(setting, sql))]
     in_catalog = {node["table_name"].lower() for node in nodes if node.get("schema_name") not in (None, "", "main")}
-    tables = [table for table in find_referenced_tables(setting, sql) if table not in in_catalog]
+    tables = [table for table in analyze_query(sql).tables if table not in in_catalog]
     names = [(Kind.TABLE, table) for table in tables]
     for node in nodes:
         if node.get("type") == "SELECT_NODE":
@@ -120,7 +117,7 @@ def is_missing_name_error(snapshot: InternalSnapshot, sql: str, error: Exception
     )
 
 
-def _own_nodes(tree: object) -> Iterator[_Node]:
+def _own_nodes(tree: object) -> Iterator[Node]:
     """Yield the nodes of a tree except in nested SELECTs, which have other tables, and after NOT."""
     if not isinstance(tree, dict | list):
         return
@@ -133,7 +130,7 @@ def _own_nodes(tree: object) -> Iterator[_Node]:
         yield from _own_nodes(child)
 
 
-def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind, str]]:
+def _compared_readings(select: Node, tables: list[str]) -> Iterator[tuple[Kind, str]]:
     """Yield the strings with which one SELECT compares the column `name` of a table of readings."""
     nodes = [*_own_nodes(select)]
     kind_by_column: dict[tuple[str, ...], Kind] = {}
@@ -151,12 +148,12 @@ def _compared_readings(select: _Node, tables: list[str]) -> Iterator[tuple[Kind,
                 yield from ((kind, name) for name in _strings(operands))
 
 
-def _strings(expressions: Iterable[_Node]) -> list[str]:
+def _strings(expressions: Iterable[Node]) -> list[str]:
     literals = [expression["literal"] for expression in expressions if "literal" in expression]
     return [literal["text"] for literal in literals if literal["kind"] == "STRING"]
 
 
-def _wide_columns(nodes: list[_Node]) -> list[str]:
+def _wide_columns(nodes: list[Node]) -> list[str]:
     """Return the columns that a query over `wide` uses and does not define itself."""
     aliases = [node.get("alias") or "" for node in nodes]
     aliases += [alias for node in nodes for key in ("column_name_alias", "aliases") for alias in node.get(key) or ()]

@@ -28,7 +28,7 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["prepare_query", "resolve_names", "resolve_tables"]
+__all__ = ["prepare_query", "resolve_names"]
 
 _HAS_FILTER = re.compile(r"\bwhere\b", re.IGNORECASE)
 _LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
@@ -71,20 +71,18 @@ def _start_time_limit(limits: QueryLimits) -> QueryLimits:
     return limits if limits.started_s is not None else replace(limits, started_s=time.monotonic())
 
 
-def resolve_names(snapshot: InternalSnapshot, sql: str, timezone: str | None = "UTC") -> list[Relation]:
+def resolve_names(
+    snapshot: InternalSnapshot, sql: str, timezone: str | None = "UTC", named: Collection[str] | None = None
+) -> list[Relation]:
     """Return the tables and views that `sql` may read in `timezone`, each after those that it reads.
 
-    Without a zone, nothing is computed in advance, and only their columns are reliable.
+    Without a zone, nothing is computed in advance, and only their columns are reliable. A caller that knows which
+    tables are `named` saves the analysis.
     """
-    analysis = analyze_query(sql)
-    macro_inputs = {MINUTES} if "mean_of" in analysis.possible_functions else set()
-    return resolve_tables(snapshot, analysis.possible_tables | macro_inputs, timezone, sql)
+    if named is None:
+        analysis = analyze_query(sql)
+        named = analysis.possible_tables | ({MINUTES} if "mean_of" in analysis.possible_functions else set())
 
-
-def resolve_tables(
-    snapshot: InternalSnapshot, named: Collection[str], timezone: str | None, sql: str = ""
-) -> list[Relation]:
-    """Like `resolve_names()`, for a query that reads the tables and views `named`. `sql` selects columns of `wide`."""
     # Each kind of view adds its inputs to `names`, before the kinds that it can read.
     saved = find_required_queries(named, snapshot.saved_queries)
     names = {*named}.union(*(analyze_query(query.query).possible_tables for query in saved))

@@ -16,8 +16,14 @@ from dataclasses import replace
 from lake.query.relations import Relation
 from lake.query.syntax.analysis import may_call
 from lake.query.syntax.determinism import VOLATILE_FUNCTIONS
-from lake.query.syntax.sql_parser import parse_sql
-from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
+from lake.query.syntax.syntax_tree import (
+    Node,
+    find_macro_argument,
+    format_query,
+    parse_select,
+    parse_template,
+    walk_syntax_tree,
+)
 
 __all__ = ["allow_second_reads"]
 
@@ -44,7 +50,7 @@ def allow_second_reads(relations: Sequence[Relation], sql: str) -> tuple[list[Re
 
 
 def _rewrite_calls(sql: str, relations: Mapping[str, Relation]) -> str:
-    root = _parse_select(sql) if may_call(sql, _HOLDING_MACROS) else None
+    root = parse_select(sql) if may_call(sql, _HOLDING_MACROS) else None
     if root is None:
         return sql
 
@@ -97,12 +103,6 @@ def _copy_cte(entry: Node, names: set[str]) -> Node:
     return {"key": entry["key"] + _COPY_SUFFIX, "value": definition}
 
 
-def _parse_select(sql: str) -> Node | None:
-    """Return the node of one valid SELECT. The engine explains what is wrong with anything else."""
-    statements = parse_sql(sql).get("statements", ())
-    return statements[0]["node"] if len(statements) == 1 else None
-
-
 def _needs_second_input(node: Node) -> bool:
     if node.get("type") != "TABLE_FUNCTION" or node["function"].get("function_name") not in _HOLDING_MACROS:
         return False
@@ -146,7 +146,7 @@ class _RepeatabilityCheck:
             return False
         if relation.select is None or relation.is_materialized:
             return True
-        view = _parse_select(relation.select)
+        view = parse_select(relation.select)
         others = {other: item for other, item in self._relations.items() if other != name}
         return view is not None and _RepeatabilityCheck(_list_ctes(view), others).accepts_query(view)
 

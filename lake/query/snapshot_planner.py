@@ -16,15 +16,12 @@ __all__ = ["SnapshotPlanner"]
 class SnapshotPlanner:
     """Implements `QueryPlanner` with `name_resolution.py` and `derived/merging.py`."""
 
-    def resolve_names(self, snapshot: InternalSnapshot, sql: str, timezone: str | None) -> list[Relation]:
+    def resolve_names(
+        self, snapshot: InternalSnapshot, sql: str, timezone: str | None, named: Collection[str] | None = None
+    ) -> list[Relation]:
         from lake.query.name_resolution import resolve_names
 
-        return resolve_names(snapshot, sql, timezone)
-
-    def resolve_tables(self, snapshot: InternalSnapshot, named: Collection[str], timezone: str) -> list[Relation]:
-        from lake.query.name_resolution import resolve_tables
-
-        return resolve_tables(snapshot, named, timezone)
+        return resolve_names(snapshot, sql, timezone, named)
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits

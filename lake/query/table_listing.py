@@ -26,9 +26,9 @@ from lake.tables.sql_quoting import quote_identifier
 if TYPE_CHECKING:
     from lake.internal_snapshot import InternalSnapshot
 
-__all__ = ["ListedTable", "build_unnamed_views", "is_view", "list_tables"]
+__all__ = ["BUILTIN_VIEWS", "ListedTable", "build_unnamed_views", "is_view", "list_tables"]
 
-_BUILTIN_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
+BUILTIN_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _NO_LIMITS = QueryLimits()
 
 
@@ -65,7 +65,7 @@ _cache = _SchemaCache()
 
 def is_view(snapshot: InternalSnapshot, name: str) -> bool:
     """Return True if there is a built-in view or a view of a job with this name."""
-    return name in _BUILTIN_VIEWS or name in snapshot.saved_queries
+    return name in BUILTIN_VIEWS or name in snapshot.saved_queries
 
 
 def list_tables(
@@ -84,7 +84,7 @@ def list_tables(
     # Queries read a job's stored table through a view, even before its first rows are written.
     merged = {entry.name for entry in snapshot.catalog if entry.kind == "stored"}
     tables = []
-    for name in sorted({*stored, *merged, *snapshot.saved_queries, *_BUILTIN_VIEWS}):
+    for name in sorted({*stored, *merged, *snapshot.saved_queries, *BUILTIN_VIEWS}):
         if only is not None and name not in only:
             continue
         if name in stored and name not in merged:

@@ -17,7 +17,6 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime
-from functools import cache
 from typing import Any
 
 import pyarrow as pa
@@ -26,6 +25,7 @@ import pyarrow.compute as pc
 from edgewater.errors import LimitError, RejectError, SettingsError, quote_value
 from edgewater.text.durations import Purpose, match_duration
 from lake.query.engine import Relation, open_in_memory_session
+from lake.query.syntax.determinism import VOLATILE_FUNCTIONS
 from lake.query.syntax.syntax_tree import name_parameters, walk_syntax_tree
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
@@ -50,7 +50,6 @@ _MIRRORED_COMPARISONS = {
     "COMPARE_GREATERTHANOREQUALTO": "COMPARE_LESSTHANOREQUALTO",
     "COMPARE_EQUAL": "COMPARE_EQUAL",
 }
-_VOLATILE_FUNCTIONS_SQL = "SELECT DISTINCT function_name FROM duckdb_functions() WHERE stability = 'VOLATILE'"
 _INTERVAL_FUNCTIONS = ("ago", "date_add", "+")
 """Functions for which DuckDB converts a text to an interval without a cast."""
 _INTERVAL_PART = re.compile(r"[0-9.]{1,20}\s*[A-Za-z]+")
@@ -95,11 +94,8 @@ def parse_predicate(table: str, where: str, parameters: Sequence[object], column
             (node["class"] for node in walk_syntax_tree(tree) if node.get("class") in _FORBIDDEN_NODES), None
         ):
             raise _predicate_error(table, where, f"it {_FORBIDDEN_NODES[forbidden]}")
-        names = sorted(
-            {str(node["function_name"]).lower() for node in walk_syntax_tree(tree) if node.get("function_name")}
-        )
-        for name in names:
-            if name in _list_volatile_functions():
+        for node in walk_syntax_tree(tree):
+            if (name := node.get("function_name", "").lower()) in VOLATILE_FUNCTIONS or name == "error":
                 raise _predicate_error(table, where, f"the function {name} is not deterministic, or has a side effect")
         try:
             # Bind it in a WHERE clause, so that DuckDB rejects what is not allowed there, and in a SELECT list, to get
@@ -155,12 +151,6 @@ def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], f
         except RejectError:
             return files  # A bound that cannot be compared with the constant prunes nothing.
     return files.filter(pc.is_in(rows["path"], paths.combine_chunks().cast(pa.string())))
-
-
-@cache
-def _list_volatile_functions() -> frozenset[str]:
-    with open_in_memory_session([]) as query:
-        return frozenset(map(str, query(_VOLATILE_FUNCTIONS_SQL, None).column(0).to_pylist()))
 
 
 def _get_first_value(result: pa.Table) -> str:

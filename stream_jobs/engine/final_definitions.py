@@ -25,7 +25,7 @@ from lake.derived.progress import Progress, Retention
 from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus
 from lake.internal_snapshot import InternalSnapshot
-from lake.query.views.saved_queries import find_referenced_tables
+from lake.query.syntax.analysis import analyze_query
 from lake.tables.row_regions import time_literal
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.regions import BEFORE_ALL
@@ -164,7 +164,7 @@ def adopt_final(final: FinalPlan, table: str, query: str, until: datetime) -> Pr
     That release always drove a query by its first table. If this plan has another driving stream, the position does not
     apply to it, and the table will be paused.
     """
-    is_same_stream = find_referenced_tables(table, query)[:1] == [final.stream]
+    is_same_stream = analyze_query(query).tables[:1] == (final.stream,)
     return Progress(
         shape=final.shape if is_same_stream else "driven by the first table",
         horizon=datetime_to_us(until),

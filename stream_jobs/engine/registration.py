@@ -35,8 +35,9 @@ from lake.derived.release import (
     resume_table,
 )
 from lake.derived.view_pins import record_view_pins
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import format_query
-from lake.query.views.saved_queries import check_determinism, find_referenced_tables
+from lake.query.views.saved_queries import check_determinism
 from lake.query.views.wide_view import WIDE
 from lake.tables.schema import JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier
@@ -197,7 +198,7 @@ class _Registration:
                 yield define(name=table, kind="keyed", reads=(keyed.stream.lower(),), options=options)
 
         for name, query in self._job.queries.items():
-            reads = tuple(find_referenced_tables(name, query.text))
+            reads = analyze_query(query.text).tables
             if query.final_s is None:
                 yield define(name=name, kind="stored" if query.stored else "view", query=query.text, reads=reads)
             else:
@@ -284,7 +285,7 @@ class _Registration:
             name = entry.name + LATE_SUFFIX
             if (final := checked[entry.name].final) is not None:
                 query = late_view(final, entry.options)
-                reads = tuple(find_referenced_tables(name, query))
+                reads = analyze_query(query).tables
                 view = replace(entry, name=name, kind="view", query=query, reads=reads, options={})
                 yield view.with_timezone(entry.timezone)
             elif name in self._previous:

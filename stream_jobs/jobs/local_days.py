@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 from lake.derived.catalog import CatalogEntry
 from lake.derived.time_expressions import get_arguments, read_text
 from lake.query.macros.series_macros import SERIES_COLUMNS
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, walk_syntax_tree
-from lake.query.views.saved_queries import find_referenced_tables, parse_query
+from lake.query.views.saved_queries import parse_query
 
 from .job import Job
 
@@ -31,7 +32,7 @@ def lint_local_days(job: Job, catalog: Iterable[CatalogEntry]) -> dict[str, str]
     warnings = {}
     for name, query in job.queries.items():
         columns = local_columns[name] = {}
-        for table in find_referenced_tables(name, query.text):
+        for table in analyze_query(query.text).tables:
             columns.update(local_columns.get(table, {}))
         nodes = [*walk_syntax_tree(parse_query(name, query.text))]
         _add_local_columns(nodes, columns)

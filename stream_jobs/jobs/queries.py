@@ -24,12 +24,13 @@ from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import Relation, open_in_memory_session
 from lake.query.errors import UnknownColumnError
 from lake.query.snapshot_planner import SnapshotPlanner
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.bucket_calls import has_local_buckets
 from lake.query.syntax.sql_parser import name_sql_types
 from lake.query.syntax.syntax_tree import name_macro_inputs
 from lake.query.views.all_readings_view import READINGS_ALL
 from lake.query.views.query_lint import lint_query
-from lake.query.views.saved_queries import check_determinism, check_query, find_referenced_tables
+from lake.query.views.saved_queries import check_determinism, check_query
 from lake.query.views.view_zones import view_differs_in_zone
 from lake.query.views.wide_view import WIDE
 from lake.stores.storage import DirectoryStorage
@@ -157,7 +158,7 @@ class QueryChecker:
     def _check(self, name: str) -> None:
         query = self._job.queries[name]
         check_query(name, query.text)
-        reads = find_referenced_tables(name, query.text)
+        reads = analyze_query(query.text).tables
         for source in reads:
             if source in self._job.queries and source not in self.checked and source not in self._declared:
                 raise RejectError(f"{name} reads {source}, which is defined below it; move it down")
@@ -219,7 +220,7 @@ class QueryChecker:
         except RejectError:
             return None  # It is a view whose own inputs are missing.
 
-    def _bind(self, reader: str, text: str, reads: list[str]) -> pa.Schema | None:
+    def _bind(self, reader: str, text: str, reads: tuple[str, ...]) -> pa.Schema | None:
         """Return the columns of a query's result, or None if an input is missing."""
         relations = []
         for name in reads:

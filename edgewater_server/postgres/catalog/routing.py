@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from edgewater_server.postgres.nodes import parse_select
+from lake.query.syntax.analysis import find_table_path, walk_with_ctes
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 from .functions import OBJECT_TYPES, SERVER_FUNCTIONS, USER_KEYWORDS
@@ -36,10 +37,8 @@ def is_catalog_query(sql: str) -> bool:
 
 def find_tables(query: Node) -> list[Node]:
     """Return the references to tables, without those to the query's own CTEs."""
-    nodes = list(walk_syntax_tree(query))
-    ctes = {entry["key"].lower() for node in nodes if "cte_map" in node for entry in node["cte_map"]["map"]}
-    tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
-    return [table for table in tables if table["schema_name"] or table["table_name"].lower() not in ctes]
+    nodes = walk_with_ctes(query)
+    return [node for node, ctes in nodes if node.get("type") == "BASE_TABLE" and find_table_path(node, ctes)]
 
 
 def find_catalog_name(table: Node) -> str | None:

@@ -20,7 +20,7 @@ from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, find_argument
 from lake.query.syntax.table_functions import BINDS_SQL, TABLELESS_FUNCTIONS
 
-__all__ = ["QueryAnalysis", "analyze_query", "find_table_path", "may_call"]
+__all__ = ["QueryAnalysis", "analyze_query", "find_table_path", "may_call", "walk_with_ctes"]
 
 _CACHED_QUERIES_MAX = 256
 _TABLE_PARAMETERS = {
@@ -67,7 +67,7 @@ def analyze_query(sql: str) -> QueryAnalysis:
     functions: set[str] = set()
     nondeterminism: list[str] = []
 
-    for node, ctes in _walk_with_ctes(tree):
+    for node, ctes in walk_with_ctes(tree):
         is_plain = is_plain and _is_plain(node)
         if "function_name" in node:
             functions.add(node["function_name"].lower())
@@ -80,9 +80,9 @@ def analyze_query(sql: str) -> QueryAnalysis:
             possible_tables |= inner.possible_tables
             functions |= inner.possible_functions
             is_known = is_known and inner.is_known
-        elif (path := find_table_path(node)) is None:
+        elif (path := find_table_path(node, ctes)) is None:
             is_known = False
-        elif len(path) > 1 or (path and path[0] not in ctes):
+        elif path:
             tables.append(path[-1])
             is_known = is_known and _is_lake_table(path)
 
@@ -104,19 +104,19 @@ def may_call(sql: str, functions: Collection[str]) -> bool:
     return any(name in text and name in analyze_query(sql).possible_functions for name in functions)
 
 
-def find_table_path(node: Node) -> list[str] | None:
-    """Return the lower-case parts of the name of the table or CTE that a node reads, or None if that is unknown.
+def find_table_path(node: Node, ctes: Collection[str] = ()) -> list[str] | None:
+    """Return the lower-case parts of the name of the table that a node reads, or None if that is unknown.
 
-    The list is empty if the node names none. A subquery has nodes of its own.
+    The list is empty if the node names no table, or one of `ctes`. A subquery has nodes of its own.
     """
-    match node:
-        case {"type": "BASE_TABLE", "qualified_name": {"path": path}}:
-            return [part.lower() for part in path]
-        case {"type": "SHOW_REF", "query": None}:
-            return None
-        case {"type": "TABLE_FUNCTION", "function": call}:
-            return _find_input_path(call)
-    return []
+    path: list[str] | None = []
+    if node.get("type") == "BASE_TABLE":
+        path = [part.lower() for part in node["qualified_name"]["path"]]
+    elif node.get("type") == "TABLE_FUNCTION":
+        path = _find_input_path(node["function"])
+    elif node.get("type") == "SHOW_REF" and not node["query"]:
+        path = None
+    return [] if path and len(path) == 1 and path[0] in ctes else path
 
 
 def _find_input_path(call: Node) -> list[str] | None:
@@ -161,7 +161,7 @@ def _is_plain(node: Node) -> bool:
     return "sample" not in node or node["type"] in _PLAIN_SOURCES
 
 
-def _walk_with_ctes(tree: Node) -> Iterator[tuple[Node, frozenset[str]]]:
+def walk_with_ctes(tree: Node) -> Iterator[tuple[Node, frozenset[str]]]:
     """Yield each node with the CTEs in its scope, which begins after a CTE's definition. Definitions come first."""
     pending: list[tuple[object, frozenset[str]]] = [(tree, frozenset())]
     while pending:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
-
-from lake.query.syntax.sql_parser import parse_sql_to_json
+from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 __all__ = ["list_computed_columns"]
@@ -17,7 +15,7 @@ _UNIT_KEEPING_FUNCTIONS = frozenset(
 def list_computed_columns(sql: str) -> set[str]:
     """Return the names that the query gives, at any level, to more than a reading's value or its mean or extreme."""
     named: list[tuple[str, Node]] = []
-    for node in walk_syntax_tree(json.loads(parse_sql_to_json(sql))):
+    for node in walk_syntax_tree(parse_sql(sql)):
         if "class" in node and node.get("alias"):
             named.append((node["alias"], node))
         named += [(entry["key"], entry["value"]) for entry in node.get("replace_list", ())]

@@ -19,6 +19,7 @@ __all__ = [
     "list_parameters",
     "name_macro_inputs",
     "name_parameters",
+    "parse_select",
     "parse_template",
     "select_parameters",
     "walk_syntax_tree",
@@ -39,6 +40,12 @@ def walk_syntax_tree(tree: object) -> Iterator[Node]:
             pending += [value for value in reversed(item.values()) if value and isinstance(value, dict | list)]
         elif isinstance(item, list):
             pending += reversed(item)
+
+
+def parse_select(sql: str) -> Node | None:
+    """Return a new copy of the node of one valid SELECT. The engine explains what is wrong with anything else."""
+    statements = parse_sql(sql).get("statements", ())
+    return statements[0]["node"] if len(statements) == 1 else None
 
 
 def parse_template(sql: str) -> Node:
@@ -100,12 +107,8 @@ def format_expression(expression: Node) -> str:
 def name_macro_inputs(sql: str) -> str:
     """Return `sql` in a form that DuckDB can run even if it gives a subquery to a window macro."""
     text = sql.lower()
-    if not any(macro in text for macro in WINDOW_MACROS):
-        return sql
-    statements = parse_sql(sql).get("statements", ())
-    if len(statements) != 1 or not any(map(_has_inline_input, walk_syntax_tree(statements))):
-        return sql
-    return format_query(statements[0]["node"])
+    root = parse_select(sql) if any(macro in text for macro in WINDOW_MACROS) else None
+    return format_query(root) if root and any(map(_has_inline_input, walk_syntax_tree(root))) else sql
 
 
 def _has_inline_input(node: Node) -> bool:

@@ -12,8 +12,10 @@ __all__ = ["ALLOWED_TABLE_FUNCTIONS", "BINDS_SQL", "REFUSED_TABLE_FUNCTIONS", "T
 BINDS_SQL = "json_serialize_plan"
 """The only scalar function that opens tables and files: the plan of the SQL in its argument has their columns."""
 
-_MAKE_ROWS = "generate_series json_each json_tree range repeat repeat_row test_all_types test_vector_types unnest"
-_READ_TABLES = "histogram histogram_values query query_table summary"
+TABLELESS_FUNCTIONS = frozenset(
+    {"generate_series", "json_each", "json_tree", "range", "repeat", "repeat_row", "unnest"}
+)
+_MAKE_ROWS = "histogram histogram_values query query_table summary test_all_types test_vector_types"
 # The lock-down of the instance decides which files these can open.
 _READ_FILES = """
     glob parquet_bloom_probe parquet_file_metadata parquet_full_metadata parquet_kv_metadata parquet_metadata
@@ -45,8 +47,7 @@ _CHANGE_INSTANCE = """
 """
 _TAKE_POINTERS = "arrow_scan arrow_scan_dumb pandas_scan python_arrow_scan python_map_function seq_scan"
 
-TABLELESS_FUNCTIONS = frozenset(_MAKE_ROWS.split())
 ALLOWED_TABLE_FUNCTIONS = TABLELESS_FUNCTIONS.union(
-    f"{_READ_TABLES} {_READ_FILES} {_DESCRIBE_INSTANCE}".split(), _OWN_MACROS
+    f"{_MAKE_ROWS} {_READ_FILES} {_DESCRIBE_INSTANCE}".split(), _OWN_MACROS
 )
 REFUSED_TABLE_FUNCTIONS = frozenset(f"{_RUN_UNCHECKED_SQL} {_CHANGE_INSTANCE} {_TAKE_POINTERS}".split())

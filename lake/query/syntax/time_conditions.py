@@ -17,13 +17,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from lake.query.syntax.analysis import find_table_path
+from lake.query.syntax.analysis import find_table_path, walk_with_ctes
 from lake.query.syntax.determinism import is_deterministic
-from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import (
     Node,
     format_expression,
     format_query,
+    parse_select,
     parse_template,
     walk_syntax_tree,
 )
@@ -90,11 +90,10 @@ Condition = Comparison | Junction
 
 @dataclass(frozen=True, slots=True)
 class TableRead:
-    """One place where a statement names a table. With `may_be_cte`, the statement also has a CTE of that name."""
+    """One place where a statement names a table."""
 
     table: str
     condition: Junction = Junction()
-    may_be_cte: bool = False
 
 
 class _UnsupportedError(Exception):
@@ -104,46 +103,41 @@ class _UnsupportedError(Exception):
 @lru_cache(_CACHED_QUERIES_MAX)
 def find_table_reads(sql: str) -> tuple[TableRead, ...]:
     """Return all places where a SELECT names a table, or none if they cannot be determined."""
-    statements = parse_sql(sql).get("statements", ())
-    if len(statements) != 1:
+    if (root := parse_select(sql)) is None:
         return ()
     try:
-        return tuple(_StatementReader(statements[0]["node"]).list_reads())
+        return tuple(_StatementReader(root).list_reads())
     except (_UnsupportedError, RecursionError):
         return ()
 
 
 class _StatementReader:
     def __init__(self, root: Node) -> None:
-        self._nodes = list(walk_syntax_tree(root))
+        self._root = root
         self._parts = 0
-        self._ctes = {entry["key"].lower() for node in self._nodes for entry in node.get("cte_map", {}).get("map", ())}
-        if any(map(_hides_clock_keyword, self._nodes)):
-            raise _UnsupportedError
 
     def list_reads(self) -> Iterator[TableRead]:
         selects: dict[int, Node] = {}
-        for node in self._nodes:
-            kind = node.get("type")
-            if kind == "SELECT_NODE" and node["where_clause"] and not node["sample"]:
+        for node, ctes in walk_with_ctes(self._root):
+            path = find_table_path(node, ctes)
+            # `mean_of` reads a table that it is not given.
+            if path is None or node.get("function_name") == "mean_of" or _hides_clock_keyword(node):
+                raise _UnsupportedError
+            if node.get("type") == "SELECT_NODE" and node["where_clause"] and not node["sample"]:
                 # The walk reaches a SELECT before its tables.
                 selects |= {id(table): node for table in _list_filtered_tables(node["from_table"])}
-            elif kind == "BASE_TABLE":
-                yield self._read_table(node, selects.get(id(node)))
-            elif kind == "TABLE_FUNCTION" and (name := _find_input_table(node)):
-                self._count_part()
-                yield TableRead(name, may_be_cte=name in self._ctes)
+            elif path:
+                yield self._read_table(path[-1], node, selects.get(id(node)))
 
     def _count_part(self) -> None:
         self._parts += 1
         if self._parts > PARTS_MAX:
             raise _UnsupportedError
 
-    def _read_table(self, table: Node, select: Node | None) -> TableRead:
+    def _read_table(self, name: str, table: Node, select: Node | None) -> TableRead:
         self._count_part()
-        name = table["table_name"].lower()
-        if select is None or name in self._ctes:
-            return TableRead(name, may_be_cte=name in self._ctes)
+        if select is None:
+            return TableRead(name)
         condition = self._read_condition(select["where_clause"], table, select, is_required=True)
         return TableRead(name, Junction((condition,)))
 
@@ -215,14 +209,6 @@ def _list_filtered_tables(item: Node) -> Iterator[Node]:
         yield from _list_filtered_tables(item["left"])
     if item["join_type"] in ("INNER", "RIGHT") and is_ordinary:
         yield from _list_filtered_tables(item["right"])
-
-
-def _find_input_table(call: Node) -> str | None:
-    """Return the table whose name a table function is given, or None if it reads none or a subquery."""
-    path = find_table_path(call)
-    if path is None or call["function"]["function_name"] == "mean_of":  # It reads a table that it is not given.
-        raise _UnsupportedError
-    return path[-1] if path else None
 
 
 def _is_arithmetic(tree: object) -> bool:

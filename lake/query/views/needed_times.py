@@ -73,9 +73,6 @@ class NeededTimes:
         `bounds` has the times between which each `Comparison.bound` lies, as far as they are known.
         """
         for read in reads:
-            is_defined = read.table.removesuffix(PARTIALS_SUFFIX) in self._relations
-            if read.may_be_cte and not is_defined:
-                continue
             comparison = next(read.condition.list_comparisons(), None)
             plan = self._plan(comparison.select if comparison else f"FROM {quote_identifier(read.table)}")
             for scan in plan.scans:

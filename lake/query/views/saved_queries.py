@@ -22,7 +22,8 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError, quote_value
-from lake.query.syntax.analysis import QueryAnalysis, analyze_query
+from lake.derived.catalog import sort_by_dependency
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.determinism import CLOCK_KEYWORDS, explain_nondeterminism
 from lake.query.syntax.sql_parser import parse_current_query
 from lake.tables.schema import JOB_TABLES
@@ -34,7 +35,6 @@ __all__ = [
     "SavedQuery",
     "check_determinism",
     "check_query",
-    "find_referenced_tables",
     "find_required_queries",
     "load_saved_queries",
     "parse_query",
@@ -64,45 +64,25 @@ class SavedQuery:
 
 def find_required_queries(names: Collection[str], saved: Mapping[str, SavedQuery]) -> list[SavedQuery]:
     """Return the saved queries among `names` and those that they read, each after its own dependencies."""
-    required: list[SavedQuery] = []
-    seen: set[str] = set()
-
-    def require(name: str) -> None:
-        if name in saved and name not in seen:
-            seen.add(name)
-            for dependency in saved[name].reads:
-                require(dependency)
-            required.append(saved[name])
-
-    for name in saved:
-        if name in names:
-            require(name)
-    return required
+    reads = {name: query.reads for name, query in saved.items()}
+    return [saved[name] for name in sort_by_dependency(reads, [name for name in saved if name in names])]
 
 
 def check_query(table: str, query: str) -> None:
     """Raise RejectError if `query` is too long, is not one SELECT, or is not deterministic."""
     if len(query) > TEXT_MAX:
         raise LimitError(f"characters of the query of {table}", len(query), TEXT_MAX, "make several tables of it")
-    for name in _analyze_definition(table, query).nondeterminism:
+    parse_query(table, query)
+    for name in analyze_query(query).nondeterminism:
         if name in _REFUSED_IN_VIEWS:
             raise RejectError(f"{table}: {explain_nondeterminism(name)}")
 
 
 def check_determinism(table: str, query: str) -> None:
     """Raise RejectError if `query` reads the clock, calls a volatile function or takes a sample."""
-    if names := _analyze_definition(table, query).nondeterminism:
-        raise RejectError(explain_nondeterminism(names[0]))
-
-
-def find_referenced_tables(table: str, query: str) -> list[str]:
-    """Return the tables that `query` names, in order. Raise RejectError if it is not one SELECT."""
-    return [*_analyze_definition(table, query).tables]
-
-
-def _analyze_definition(table: str, query: str) -> QueryAnalysis:
     parse_query(table, query)
-    return analyze_query(query)
+    if names := analyze_query(query).nondeterminism:
+        raise RejectError(explain_nondeterminism(names[0]))
 
 
 @lru_cache(_CACHED_TREES_MAX)

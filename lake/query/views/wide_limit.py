@@ -10,19 +10,18 @@ answer when it is run again. `wide_range.py` then finds the times of those rows.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from lake.query.engine import QueryParameters
 from lake.query.syntax.determinism import is_deterministic
-from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.query.syntax.syntax_tree import (
     Node,
     format_expression,
     format_query,
     name_parameters,
+    parse_select,
     parse_template,
     walk_syntax_tree,
 )
@@ -69,11 +68,10 @@ def find_limited_query(
     sql: str, parameters: QueryParameters | None, columns: Collection[str], now_us: int
 ) -> LimitedQuery | None:
     """Describe `sql` if it has the form, and return None if not. `columns` are the lower-case names of the view's."""
-    statements = json.loads(parse_sql_to_json(sql)).get("statements", ())
-    if len(statements) != 1:
+    if (root := parse_select(sql)) is None:
         return None
     try:
-        return _describe(sql, statements[0]["node"], name_parameters(parameters), columns, now_us)
+        return _describe(sql, root, name_parameters(parameters), columns, now_us)
     except _UnsupportedError:
         return None
 

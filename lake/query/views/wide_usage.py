@@ -37,6 +37,8 @@ def _is_wide(table: Node) -> bool:
     """Return True for `wide` itself, and for a macro such as `hop(wide, ...)`, which passes its columns on."""
     if table["type"] != "TABLE_FUNCTION":
         return bool(table.get("table_name", "").lower() == WIDE)
+    if table["function"].get("function_name") == "query":
+        return True  # Its SQL may read the view.
 
     for node in walk_syntax_tree(table["function"]):
         for value in (*node.get("column_names", ()), *node.values()):

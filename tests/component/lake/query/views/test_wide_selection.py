@@ -49,6 +49,7 @@ def add_summing_step(job, stream):
         ("WITH everything AS (FROM wide) SELECT to_json(everything) FROM everything", True),
         ("FROM hop(wide, ts, INTERVAL 1 HOUR, INTERVAL 1 MINUTE)", True),
         ("FROM query_table('wide')", True),
+        ("FROM query('FROM wide')", True),
         ("SELECT avg(tag1) FROM hop(wide, ts, INTERVAL 1 HOUR, INTERVAL 1 MINUTE)", False),
         ("SELECT device, count(*), max(w.tag1 * 2) FROM wide w GROUP BY ALL ORDER BY ALL", False),
         ("FROM (SELECT ts, tag1 FROM wide)", False),
