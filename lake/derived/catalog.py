@@ -144,10 +144,7 @@ def find_job_id(catalog: Iterable[CatalogEntry], job_name: str) -> str | None:
 
 
 def sort_by_dependency(reads: Mapping[str, Iterable[str]], roots: Iterable[str] | None = None) -> list[str]:
-    """Return the keys of `reads` that `roots` need, by default all, each after those that it reads.
-
-    A cycle is cut at an arbitrary place.
-    """
+    """Return the keys of `reads`, or those that `roots` need, each after those it reads. A cycle is cut anywhere."""
     ordered: list[str] = []
     seen: set[str] = set()
 

@@ -11,7 +11,7 @@ query or of a lookup table that changes the carried rows, a table shows its stor
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
@@ -57,16 +57,15 @@ class Merger:
         """Return the views for the stored tables among `names`, each after those it reads."""
         required: dict[str, MergedTable] = {}
 
-        def require(name: str) -> Iterator[MergedTable]:
+        def require(name: str) -> None:
             if name not in required and (merged := self.get(name)) is not None:
                 for table in merged.reads:
-                    yield from require(table)
-                yield merged
+                    require(table)
+                required[name] = merged
 
         for name in self._entries:
             if name in names:
-                for merged in require(name):
-                    required[merged.entry.name] = merged
+                require(name)
         return [*required.values()]
 
     def get(self, table: str) -> MergedTable | None:

@@ -15,6 +15,7 @@ from edgewater.errors import RejectError
 from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from lake.query.limits import QueryLimits
+from lake.query.syntax.analysis import analyze_query
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 __all__ = [
@@ -240,12 +241,9 @@ def _suggest_name(name: str, candidates: Iterable[str]) -> str:
 
 
 def _find_relevant_columns(sql: str, relations: Mapping[str, Sequence[str]]) -> list[str]:
-    """Return the columns of the relations that the SQL mentions."""
-    words = {word.lower() for word in re.findall(r"\w+", sql)}
-    columns: list[str] = []
-    for name in relations:
-        if name in words:
-            columns += relations[name]
+    """Return the columns of the relations that the SQL may read."""
+    tables = analyze_query(sql).possible_tables
+    columns = [column for name in relations if name in tables for column in relations[name]]
     return list(dict.fromkeys(columns))
 
 

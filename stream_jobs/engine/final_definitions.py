@@ -158,7 +158,7 @@ def read_final_status(snapshot: InternalSnapshot, entry: CatalogEntry) -> TableS
     return TableStatus(describe_final(final, final_s), _QUERIES_SEE, progress, is_behind, missing, problem)
 
 
-def adopt_final(final: FinalPlan, table: str, query: str, until: datetime) -> Progress:
+def adopt_final(final: FinalPlan, query: str, until: datetime) -> Progress:
     """Return the progress of a final table that an earlier release has written up to the window `until`.
 
     That release always drove a query by its first table. If this plan has another driving stream, the position does not

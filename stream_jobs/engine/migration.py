@@ -122,7 +122,7 @@ def adopt_tables(
         stored = old.get((_STORED_PREFIX + entry.name, "due"), {}).get(_DUE_ENTRY)
         if entry.kind == "final" and until is not None:
             final = plan_final_table(snapshot, entry)
-            progress = adopt_final(final, entry.name, entry.query, msgspec.msgpack.decode(until))
+            progress = adopt_final(final, entry.query, msgspec.msgpack.decode(until))
         elif stored is not None:
             written = msgspec.msgpack.decode(stored, type=prepare_type(_OldStoredQuery))
             if not written.text:

@@ -47,8 +47,6 @@ _CLOCK_FUNCTIONS = CLOCK_KEYWORDS | {
 }
 """DuckDB has no flag for these: `ago` is a macro, and `now` has the same flag as `time_bucket`."""
 
-_SAMPLE = "SAMPLE"
-
 
 def is_deterministic(tree: object) -> bool:
     """Return False if a part of a syntax tree reads the clock, calls a volatile function or takes a sample."""
@@ -58,7 +56,7 @@ def is_deterministic(tree: object) -> bool:
 def name_nondeterminism(node: Node) -> str:
     """Return the function or keyword by which one node is not deterministic, or an empty string."""
     if node.get("sample"):
-        return _SAMPLE
+        return "SAMPLE"
     if node.get("type") == "COLUMN_REF":
         keyword = ".".join(node["column_names"]).lower()
         return keyword if keyword in CLOCK_KEYWORDS else ""
@@ -70,7 +68,7 @@ def name_nondeterminism(node: Node) -> str:
 
 def explain_nondeterminism(name: str) -> str:
     """Return the error, with advice, for a result of `name_nondeterminism()`."""
-    if name == _SAMPLE:
+    if name == "SAMPLE":
         return "SAMPLE is not deterministic; filter by a hash instead, such as hash(device, ts) % 10 = 0"
     if name in VOLATILE_FUNCTIONS:
         return (

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
 from lake.query.syntax.analysis import find_table_path, walk_with_ctes
-from lake.query.syntax.determinism import is_deterministic
+from lake.query.syntax.determinism import CLOCK_KEYWORDS, is_deterministic, name_nondeterminism
 from lake.query.syntax.syntax_tree import (
     Node,
     format_expression,
@@ -40,7 +40,6 @@ _CLOCKS = {
     **dict.fromkeys(("today", "current_date"), f"{NOW}::DATE"),
     **dict.fromkeys(("localtimestamp", "current_localtimestamp"), f"{NOW}::TIMESTAMP"),
 }
-_CLOCK_KEYWORDS = ("current_date", "current_timestamp", "localtimestamp")
 _TIME_TYPES = {"date", "timestamp", "datetime", "timestamptz", "timestamp with time zone"}
 _ROUNDING_FUNCTIONS = {"time_bucket", "date_trunc", "datetrunc", "timezone"}
 """Their second argument is a time, and their result rises with it."""
@@ -190,7 +189,7 @@ def _hides_clock_keyword(node: Node) -> bool:
     for key, value in node.items():
         if key not in ("column_names", "function_name", "path"):
             names = value if isinstance(value, list) else [value]
-            if any(isinstance(name, str) and name.lower() in _CLOCK_KEYWORDS for name in names):
+            if any(isinstance(name, str) and name.lower() in CLOCK_KEYWORDS for name in names):
                 return True
     return False
 
@@ -257,14 +256,9 @@ def _select_time(time: Node, table: Node, alias: Node | None) -> str:
     return select if alias is None else f"SELECT {name} FROM ({select})"  # noqa: S608 - DuckDB has formatted it
 
 
-def _get_clock(node: Mapping[str, object]) -> str | None:
+def _get_clock(node: Node) -> str | None:
     """Return the SQL in terms of `NOW`, if `node` asks for the current time or date."""
-    if node.get("class") == "FUNCTION" and not node["arguments"] and not node["schema"]:
-        return _CLOCKS.get(str(node["function_name"]).lower())
-    path = node.get("column_names")
-    if isinstance(path, list) and len(path) == 1 and path[0].lower() in _CLOCK_KEYWORDS:
-        return _CLOCKS[path[0].lower()]
-    return None
+    return None if node.get("arguments") or node.get("schema") else _CLOCKS.get(name_nondeterminism(node))
 
 
 def _may_be_time(bound: Node) -> bool:

@@ -22,6 +22,7 @@ from lake.derived.planner import list_views, plan_query
 from lake.derived.sources import Source, describe_source, describe_table
 from lake.derived.time_expressions import CLOCK_CHANGE_MARGIN_US, ZONE_MARGIN_US
 from lake.query.relations import Relation
+from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import format_query
 from lake.query.syntax.time_conditions import Comparison, Condition, TableRead
 from lake.query.views.latest_view import LATEST
@@ -40,8 +41,6 @@ __all__ = ["NeededTimes"]
 
 (_ALL_TIMES,) = EVERYTHING
 _OTHER_ZONE = Shift(-ZONE_MARGIN_US, ZONE_MARGIN_US)
-_SAMPLE = re.compile(r"\b(TABLESAMPLE|USING SAMPLE)\b")
-"""Matches SQL that DuckDB has formatted."""
 
 
 class NeededTimes:
@@ -86,7 +85,8 @@ class NeededTimes:
     def _plan(self, select: str) -> Plan:
         if select not in self._plans:
             plan = plan_query("query", select, self._views, self._describe)
-            self._plans[select] = plan.without_reach("it takes a sample") if _SAMPLE.search(plan.sql) else plan
+            is_sampled = "SAMPLE" in analyze_query(plan.sql).nondeterminism
+            self._plans[select] = plan.without_reach("it takes a sample") if is_sampled else plan
         return self._plans[select]
 
     def _describe(self, name: str) -> Source:

@@ -49,7 +49,7 @@ _REFUSED_IN_VIEWS = CLOCK_KEYWORDS | {
     *("now", "today", "get_current_timestamp", "get_current_time", "transaction_timestamp", "mean_of"),
     *("random", "uuid", "gen_random_uuid", "uuidv4", "uuidv7", "setseed", "nextval", "currval"),
 }
-"""Views have always been allowed the rest of what is not deterministic, such as `ago()` and samples."""
+"""A view may use the rest of what is not deterministic, such as `ago()` and samples."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from lake.query.engine import QueryParameters
-from lake.query.syntax.determinism import is_deterministic
+from lake.query.syntax.determinism import is_deterministic, name_nondeterminism
 from lake.query.syntax.syntax_tree import (
     Node,
     format_expression,
@@ -164,10 +164,9 @@ def _freeze_current_time(condition: Node | None, columns: Collection[str], now_u
 
 
 def _is_current_time(node: Node, columns: Collection[str]) -> bool:
-    if node.get("class") == "COLUMN_REF":
-        return [*map(str.lower, node["column_names"])] == ["current_timestamp"] and "current_timestamp" not in columns
-    is_plain_call = node.get("class") == "FUNCTION" and not node["arguments"] and not node["schema"]
-    return is_plain_call and node["function_name"].lower() in _CURRENT_TIME
+    name = name_nondeterminism(node)
+    is_column = node.get("class") == "COLUMN_REF" and name in columns
+    return name in _CURRENT_TIME and not (is_column or node.get("arguments") or node.get("schema"))
 
 
 def _split_conjunction(condition: Node | None) -> list[Node]:

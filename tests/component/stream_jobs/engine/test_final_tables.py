@@ -406,7 +406,7 @@ def test_adopted_position_is_continued_only_if_the_same_stream_drives(world, tab
     world.define(BILL.format(tables))
     snapshot = world.lake.snapshot()
     entry = next(entry for entry in snapshot.catalog if entry.name == "sums")
-    progress = adopt_final(plan_final_table(snapshot, entry), "sums", entry.query, NEW_YEAR + HOUR)
+    progress = adopt_final(plan_final_table(snapshot, entry), entry.query, NEW_YEAR + HOUR)
     world.lake.write({}, [snapshot.progress.update_progress("sums", progress)])
     world.wait(HOUR)
     world.run()
