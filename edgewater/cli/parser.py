@@ -16,6 +16,7 @@ Limits: an error is one line. A value in it has at most 200 characters and no pa
 from __future__ import annotations
 
 import argparse
+import math
 import re
 import sys
 import textwrap
@@ -44,20 +45,25 @@ _MESSAGE_REWRITES = (
 """Patterns for argparse's messages about one argument, with their replacements. {} stands for the argument."""
 
 
-def make_duration_type(minimum: str, maximum: str, default_unit: str = "s") -> Callable[[str], float]:
-    """Return the `type` of an option that takes a duration within these bounds, and gives it in seconds."""
+def make_duration_type(minimum: str, maximum: str | None = None, default_unit: str = "s") -> Callable[[str], float]:
+    """Return the `type` of an option that takes a duration within these bounds, and gives it in seconds.
+
+    Without a `maximum`, the option also takes `inf`.
+    """
 
     def parse(text: str) -> float:
+        if maximum is None and text.lower() in ("inf", "infinity"):
+            return math.inf
         try:
-            return parse_duration_seconds(text, between=(minimum, maximum), default_unit=default_unit)
+            return parse_duration_seconds(text, between=(minimum, maximum or "1000y"), default_unit=default_unit)
         except RejectError as error:
             raise argparse.ArgumentTypeError(str(error)) from None
 
     return parse
 
 
-parse_timeout = make_duration_type("1ms", "1000y")
-parse_wait = make_duration_type("0s", "1000y")
+parse_timeout = make_duration_type("1ms")
+parse_wait = make_duration_type("0s")
 
 
 def _suggest_choice(name: str, choices: Sequence[str]) -> str:

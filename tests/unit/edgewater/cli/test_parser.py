@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import argparse
+import math
+
 import pytest
 
-from edgewater.cli.parser import Parser
+from edgewater.cli.parser import Parser, make_duration_type, parse_timeout
 
 
 def parser() -> Parser:
@@ -84,3 +87,9 @@ def test_help_keeps_epilog_layout_and_shortens_long_usage(capsys: pytest.Capture
     out = capsys.readouterr().out
     assert "examples:\n  edgewater pump start   the\n     pump\n" in out
     assert out.startswith("usage: edgewater pump start --device DEVICE [options] FILE.py\n")
+
+
+def test_only_a_duration_without_a_maximum_may_be_infinite():
+    assert parse_timeout("inf") == math.inf
+    with pytest.raises(argparse.ArgumentTypeError, match="from 5s to 1h"):
+        make_duration_type("5s", "1h")("inf")
