@@ -8,6 +8,7 @@
     thresholds/, silence/, queries/   are those evaluators, with `problem_rules.py`; see `occurrence.py` for the result
     tracker.py                        numbers the alarms, and turns their changes into events
     routing.py, redaction.py          choose the receivers of an alarm, and hide other customers from them
+    held_ends.py                      delays the end of a shared silence for those whose devices are not back yet
     table.py                          the table in which users acknowledge, mute and close alarms
     exporters.py                      queues the rows and states of `edgewater_server.exports`
     saved_state.py                    commits alarms, notifications and the evaluators' state in one transaction

@@ -10,6 +10,7 @@ from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import DeviceDetails, RuleKind
+from edgewater_server.alarms.delivery.outbox import NotificationOutbox
 from edgewater_server.alarms.queries.query_rules import QueryEvaluator
 from edgewater_server.alarms.queries.query_runner import QueryRunner
 from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_for_workers
@@ -21,6 +22,7 @@ from lake.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateEntries
 
 from .built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEvaluator
+from .held_ends import HeldEndReleaser
 from .lateness import update_send_intervals
 from .problem_rules import ProblemEvaluator
 from .saved_state import StatefulPart
@@ -113,6 +115,18 @@ class RuleEvaluators:
         now = self._timeline.now
         if committed_until is not None and now - committed_until < DISCONNECTED_ALARM_DELAY:
             tracker.update_kind(RuleKind.QUERY, self._queries.evaluate(snapshot, self._send_intervals), now)
+
+    def release_held_ends(self, document: IngestStatus, tracker: AlarmTracker, outbox: NotificationOutbox) -> None:
+        """Release the ends of shared alarms whose devices have reported again or have alarms of their own."""
+        if outbox.list_held():
+            releaser = HeldEndReleaser(
+                document["devices"]["devices"],
+                self._silent_readings.get_last_value_s,
+                self._device_details,
+                [*tracker.open.values(), *tracker.closed.values()],
+                self._timeline,
+            )
+            releaser.release(outbox, self._rules)
 
     def list_problems(self) -> list[str]:
         """Return the errors of the rules that cannot be evaluated."""

@@ -20,6 +20,7 @@ __all__ = [
     "AlarmKey",
     "Occurrence",
     "format_alarm_time",
+    "format_end",
 ]
 
 # The reasons for which an alarm ends although its device has not recovered:
@@ -119,6 +120,11 @@ class Occurrence:
 def format_alarm_time(at: datetime, zone: tzinfo | None) -> str:
     """Format `at` in `zone`, or in the local time zone if `zone` is None."""
     return f"{at.astimezone(zone):%d %b %H:%M}"
+
+
+def format_end(subject: str, since: datetime, until: datetime, zone: tzinfo | None) -> str:
+    """Return the text which says that `subject` is over."""
+    return f"Over: {subject}, {format_alarm_time(since, zone)} to {format_alarm_time(until, zone)}"
 
 
 def _sanitize_problem(text: str) -> str:

@@ -269,7 +269,8 @@ class ProblemEvaluator:
         absent_s = now_s - self._cleared_s.setdefault((rule.name, tracked.key), now_s)
         if absent_s < rule.ends_after_s:
             return None
-        return now - timedelta(seconds=absent_s), None
+        is_forgotten = tracked.is_silence and tracked.device not in stack.devices
+        return now - timedelta(seconds=absent_s), NOT_EXPECTED if is_forgotten else None
 
     def _raise_due(self, rule: AlarmRule, followed: Iterable[_Tracked], stack: _Stack) -> list[Occurrence]:
         """Give each problem that has lasted an alarm, and return the new alarms."""

@@ -2,13 +2,13 @@
 
 A receiver with a selector gets the alarms that a limited viewer would see: those of its devices, and that of a site
 whose devices are all its own. The silence of a shared site, gateway or bus replaces the alarms of the devices behind
-it, so their receivers get a summary that names only their own.
+it, so their receivers get a summary that names only their own. `held_ends.py` decides when that summary ends.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -18,13 +18,14 @@ from edgewater.settings.unmatched_names import list_examples
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind, sanitize_field
+from edgewater_server.alarms.silence.silent_buses import is_group_alarm
 from lake.devices.expectation import may_be_silent
 from lake.devices.selector import Selector
 from lake.devices.selector_hints import explain_empty_selection
 
 from .occurrence import Occurrence
 
-__all__ = ["AlarmRouter", "Recipients", "check_reach", "list_selectors"]
+__all__ = ["AlarmRouter", "Recipients", "check_reach", "describe_devices", "list_selectors"]
 
 _NAMED_MAX = 3
 
@@ -34,6 +35,8 @@ class Recipients(NamedTuple):
 
     names: list[str]
     summaries: dict[str, str]
+    silent_devices: dict[str, dict[str, str]]
+    """For each receiver whose end must wait for certain devices, their display names by device."""
 
 
 def list_selectors(config: AlarmConfig, rule: AlarmRule) -> dict[str, Selector]:
@@ -55,19 +58,31 @@ class AlarmRouter:
         """Return the receivers of a new alarm."""
         rule = occurrence.alarm
         selectors = list_selectors(self._config, rule)
-        if not selectors:
-            return Recipients([*rule.to], {})
+        lamps = self._list_lamps(occurrence)
+        if not selectors and not lamps:
+            return Recipients([*rule.to], {}, {})
 
         subjects = self._list_subjects(occurrence)
         silenced = self._list_silenced(occurrence, subjects)
-        recipients = Recipients([], {})
+        recipients = Recipients([], {}, {})
         for name in rule.to:
+            own = selectors[name].select(silenced, self._details) if name in selectors else sorted(silenced)
             if name not in selectors or self._selects_all(selectors[name], subjects):
                 recipients.names.append(name)
-            elif own := selectors[name].select(silenced, self._details):
+                if name in lamps:
+                    recipients.silent_devices[name] = self._name_devices(own)
+            elif own:
                 recipients.names.append(name)
-                recipients.summaries[name] = self._summarize(rule, own)
+                names = recipients.silent_devices[name] = self._name_devices(own)
+                recipients.summaries[name] = describe_devices([*names.values()], rule.reading, "silent")
         return recipients
+
+    def _list_lamps(self, occurrence: Occurrence) -> list[str]:
+        """Return the receivers with `over` of a site's or bus's alarm. They cannot say that it is only partly over."""
+        if not is_group_alarm(occurrence.device, occurrence.site, occurrence.reading):
+            return []
+        receivers = self._config.receivers
+        return [name for name in occurrence.alarm.to if name in receivers and receivers[name].over]
 
     def _selects_all(self, selector: Selector, devices: list[str]) -> bool:
         return bool(devices) and all(selector.matches(device, self._details(device)) for device in devices)
@@ -107,13 +122,16 @@ class AlarmRouter:
             children[get_gateway(device)].append(device)
         return children
 
-    def _summarize(self, rule: AlarmRule, devices: list[str]) -> str:
-        names = ", ".join(
-            sanitize_field(self._details(device).get("name") or device) for device in devices[:_NAMED_MAX]
-        )
-        if len(devices) > _NAMED_MAX:
-            names += f" and {len(devices) - _NAMED_MAX:,} more"
-        return f"{names}: {rule.reading} silent" if rule.reading else f"{names}: silent"
+    def _name_devices(self, devices: list[str]) -> dict[str, str]:
+        return {device: sanitize_field(self._details(device).get("name") or device) for device in devices}
+
+
+def describe_devices(names: Sequence[str], reading: str, state: str) -> str:
+    """Return a text such as `Boiler, Heat pump: silent`. With a `reading`, the state is that reading's."""
+    listed = ", ".join(names[:_NAMED_MAX])
+    if len(names) > _NAMED_MAX:
+        listed += f" and {len(names) - _NAMED_MAX:,} more"
+    return f"{listed}: {reading} {state}" if reading else f"{listed}: {state}"
 
 
 def check_reach(

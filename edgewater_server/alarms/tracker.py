@@ -31,7 +31,7 @@ from lake.devices.expectation import is_retired
 from lake.internal_snapshot import InternalSnapshot
 from lake.query.engine import QueryLimits
 
-from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_alarm_time
+from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_end
 from .routing import AlarmRouter
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 
@@ -82,7 +82,8 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     measured_at: datetime | None = None
     """See `Occurrence`. It is for the calls that are made when the alarm is raised, and is not stored."""
     summaries: dict[str, str] | None = None
-    """See `Recipients`. They are stored with the first messages."""
+    silent_devices: dict[str, dict[str, str]] | None = None
+    """See `Recipients` for these two. They are stored with the first messages."""
 
     @property
     def key(self) -> AlarmKey:
@@ -98,8 +99,7 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
         if event == "taken back":
             return f"Retracted, by {self.reason}: {self.text}"
 
-        period = " to ".join(format_alarm_time(at, zone) for at in (self.since, self.until or self.since))
-        text = f"Over: {self.subject}, {period}"
+        text = format_end(self.subject, self.since, self.until or self.since, zone)
         if self.late:
             text += ", detected late"
         return f"{text} ({self.reason})" if self.reason else text
@@ -307,6 +307,7 @@ class AlarmTracker:
             told="\n".join(recipients.names),
             late=age > _LATE_AFTER,
             summaries=recipients.summaries or None,
+            silent_devices=recipients.silent_devices or None,
             condition_since=condition_since,
             condition_until=condition_until,
             measured_at=occurrence.measured_at,

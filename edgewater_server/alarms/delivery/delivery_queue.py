@@ -278,9 +278,8 @@ class NotificationSender:
                 continue
 
             # Late alarms and exported rows go last, because there may be many.
-            messages = sorted(
-                waiting.values(), key=lambda item: (item.through is not None, item.is_late, item.position)
-            )
+            messages = [message for message in waiting.values() if not message.is_held]
+            messages.sort(key=lambda item: (item.through is not None, item.is_late, item.position))
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
             if receiver.is_person and due and now_s - self._made_s[due[0].id] < BATCH_DELAY_S:
                 continue  # More alarms may follow, which then share one message.
@@ -409,6 +408,8 @@ def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
 
 
 def _list_lit_topics(outbox: NotificationOutbox, tracker: AlarmTracker) -> set[tuple[str, str]]:
-    """Return the server and topic of each state (a warning lamp, for example) that an open alarm keeps switched on."""
-    routes = outbox.list_routes(tracker.open.values())
+    """Return the server and topic of each state, such as a lamp, that an open alarm or a held end keeps switched on."""
+    routes = [*outbox.list_routes(tracker.open.values())]
+    for message in outbox.list_held():
+        routes += [(outbox.book[target], message.fields) for target in outbox.book.resolve(message.destination)]
     return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -66,6 +66,8 @@ class Notification:
     """True if the message certainly has not arrived. That is unknown after any attempt, and after a restart."""
     is_late: bool = False
     """True if its alarm had ended over a day before it was detected."""
+    silent_devices: dict[str, str] = field(default_factory=dict)
+    """The devices for which a shared alarm's end waits, with their display names. A released end has none."""
 
     @property
     def key(self) -> AlarmKey:
@@ -77,6 +79,16 @@ class Notification:
     def number(self) -> str:
         """The number of the alarm that this message is about, or "" if there is none."""
         return self.fields["number"] if self.through is None else ""
+
+    @property
+    def is_summary(self) -> bool:
+        """True if an alarm's message has neither a device nor a site, as a summary has (see `../routing.py`)."""
+        return not (self.fields["device"] or self.fields["site"])
+
+    @property
+    def is_held(self) -> bool:
+        """True for an end that may not be sent yet (see `../held_ends.py`)."""
+        return bool(self.silent_devices) and self.is_end
 
     @property
     def is_critical(self) -> bool:

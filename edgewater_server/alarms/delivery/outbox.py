@@ -11,6 +11,7 @@ is sent. It is marked as sent afterwards. After a crash in between, it is sent a
 from __future__ import annotations
 
 import hashlib
+import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -22,6 +23,7 @@ import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
 from edgewater_server.alarms.redaction import SOMEBODY, redact_alarm
+from edgewater_server.alarms.silence.silent_buses import is_group_alarm
 from edgewater_server.alarms.table import ALARMS, MESSAGES, MOVED, TIME, merged_column
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
@@ -40,7 +42,7 @@ _SCHEMA = pa.schema(
             merged_column(name, TIME, fold)
             for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"), ("failed_at", "min"))
         ),
-        *map(merged_column, (*FIELDS, "answer", "failure")),
+        *map(merged_column, (*FIELDS, "answer", "failure", "silent_devices")),
         merged_column("position", pa.int64(), "min"),
         merged_column("late", pa.bool_()),
     ]
@@ -61,12 +63,15 @@ class _Route:
 
 @dataclass(slots=True)
 class _AlarmRoutes:
-    """The destinations of one alarm, and the fields of its first message."""
+    """The destinations of one alarm, and the fields and the time of its first message."""
 
     fields: dict[str, str]
+    made_at: datetime
     routes: defaultdict[Destination, _Route] = field(default_factory=lambda: defaultdict(_Route))
     summaries: dict[str, str] = field(default_factory=dict)
     """The first text of each receiver whose messages name no device and no site (see `../routing.py`)."""
+    silent_devices: dict[str, dict[str, str]] = field(default_factory=dict)
+    """The `silent_devices` of each receiver's first message."""
 
 
 class NotificationOutbox:
@@ -94,6 +99,7 @@ class NotificationOutbox:
         message = Notification(
             row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
         )
+        message.silent_devices = json.loads(row.get("silent_devices") or "{}")
         if row["is_waiting"]:
             message.is_late = bool(row.get("late"))
             message.failure = row.get("failure") or ""
@@ -108,15 +114,17 @@ class NotificationOutbox:
         if not message.number:
             return
 
-        alarm = self._alarms.setdefault(message.number, _AlarmRoutes(message.fields))
+        alarm = self._alarms.setdefault(message.number, _AlarmRoutes(message.fields, message.made_at))
         if not alarm.fields["device"]:
             alarm.fields = message.fields  # The first one may have been a summary.
-        is_summary = message.fields["event"] == "raised" and not (message.fields["device"] or message.fields["site"])
+        is_start = message.fields["event"] == "raised"
         if message.is_end:
             self._closed_numbers.add(message.number)
         for destination in self.book.resolve(message.destination):
-            if is_summary:
+            if is_start and message.is_summary:
                 alarm.summaries[destination.receiver] = message.fields["text"]
+            if is_start and message.silent_devices:
+                alarm.silent_devices[destination.receiver] = message.silent_devices
             route = alarm.routes[destination]
             route.is_reached |= answer in (SENT.answer, COUNTED.answer)
             if answer not in ("", MOVED):
@@ -133,6 +141,8 @@ class NotificationOutbox:
                     alarm.routes[destination].finished_ids |= old.finished_ids
                     if summary := alarm.summaries.get(old_destination.receiver):
                         alarm.summaries[destination.receiver] = summary
+                    if devices := alarm.silent_devices.get(old_destination.receiver):
+                        alarm.silent_devices[destination.receiver] = devices
 
     def add(self, message: Notification) -> None:
         """Queue a message for delivery, without storing it."""
@@ -151,12 +161,17 @@ class NotificationOutbox:
             digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
             message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
             versions = [*self._list_versions(entry, device_details(entry.device))]
+            # An end with a reason, such as a user's closing it, does not claim that anything reports again.
+            is_recovery = event == "ended" and not entry.reason
+            silent_devices = self._get_silent_devices(entry) if is_recovery or event == "raised" else {}
 
             made_at = now + timedelta(microseconds=order)
             self._last_position += 1
             for destination, version, fields in versions:
                 fields["event"] = event
                 fields["text"] = text if version is entry else version.format_event(event, zone, SOMEBODY)
+                if is_recovery:
+                    fields["text"] = _qualify_end(entry, version, fields["text"])
                 message = Notification(
                     message_id,
                     destination,
@@ -165,8 +180,27 @@ class NotificationOutbox:
                     position=self._last_position,
                     is_untried=True,
                     is_late=bool(entry.late),
+                    silent_devices=silent_devices.get(destination.receiver, {}),
                 )
                 self._store(message)
+
+    def _get_silent_devices(self, entry: AlarmRecord) -> dict[str, dict[str, str]]:
+        alarm = self._alarms.get(str(entry.alarm))
+        return (entry.silent_devices or {}) | (alarm.silent_devices if alarm else {})
+
+    def list_held(self) -> list[Notification]:
+        """Return the ends that wait for `release()`."""
+        return [message for waiting in self.waiting.values() for message in waiting.values() if message.is_held]
+
+    def get_start_time(self, message: Notification) -> datetime:
+        """Return when the first message of a waiting message's alarm was made."""
+        return self._alarms[message.number].made_at
+
+    def release(self, message: Notification, changes: dict[str, str]) -> None:
+        """Let a held end be sent, with these changes to its fields. The caller must store it first."""
+        message.fields = message.fields | changes  # Other destinations may share the old fields.
+        message.silent_devices = {}
+        self._write(message, silent_devices="{}", **changes)
 
     def _list_destinations(self, entry: AlarmRecord) -> list[Destination]:
         if (alarm := self._alarms.get(str(entry.alarm))) is not None:
@@ -215,6 +249,7 @@ class NotificationOutbox:
             made_at=message.made_at,
             position=message.position,
             late=message.is_late,
+            silent_devices=json.dumps(message.silent_devices),
             **message.fields,
             **columns,
         )
@@ -331,6 +366,16 @@ def _redact(entry: AlarmRecord) -> AlarmRecord:
 
 def _summarize(entry: AlarmRecord, text: str) -> AlarmRecord:
     return msgspec.structs.replace(_redact(entry), device="", site="", reading="", text=text, subject=text)
+
+
+def _qualify_end(entry: AlarmRecord, version: AlarmRecord, text: str) -> str:
+    """Keep the end of a shared alarm from saying that all its devices are back. `release()` may know better later."""
+    is_summary = bool(entry.device or entry.site) and not (version.device or version.site)
+    if is_summary and entry.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM):
+        return f"Alarm {entry.alarm} has ended, but this may still apply: {version.subject}"
+    if is_group_alarm(entry.device, entry.site, entry.reading):
+        return f"{text}; a device that is still silent will get its own alarm"
+    return text
 
 
 def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:

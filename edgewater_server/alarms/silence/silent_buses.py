@@ -17,10 +17,10 @@ from edgewater.protocol.names import get_gateway
 from edgewater_server.alarms.definition.config_types import AlarmRule
 from edgewater_server.alarms.occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 
-__all__ = ["CHILDREN_MIN", "Child", "SilentBuses", "is_bus_alarm"]
+__all__ = ["CHILDREN_MIN", "TOGETHER_S_MAX", "Child", "SilentBuses", "is_bus_alarm", "is_group_alarm"]
 
 CHILDREN_MIN = 5
-_TOGETHER_S_MAX = 60.0
+TOGETHER_S_MAX = 60.0
 _PRECISION_S = 0.01
 _NAMED_MAX = 3
 
@@ -33,12 +33,17 @@ class Child(NamedTuple):
     timeout_s: float
 
     def was_last_seen_near(self, since_s: float) -> bool:
-        return -_PRECISION_S <= self.seen_s - since_s <= min(self.timeout_s / 2, _TOGETHER_S_MAX)
+        return -_PRECISION_S <= self.seen_s - since_s <= min(self.timeout_s / 2, TOGETHER_S_MAX)
 
 
 def is_bus_alarm(device: str, reading: str) -> bool:
     """Return True if the no-data alarm with this device and reading is about a bus."""
     return bool(device) and get_gateway(reading) == device
+
+
+def is_group_alarm(device: str, site: str, reading: str) -> bool:
+    """Return True for the alarm of a site or a bus, which can end while some of its devices are still silent."""
+    return is_bus_alarm(device, reading) if device else bool(site)
 
 
 class SilentBuses:

@@ -160,6 +160,13 @@ class SilentReadingEvaluator:
             self._raise_overdue(current)
         return [*self._silent.values(), *self._buses.open.values(), *ended]
 
+    def get_last_value_s(self, rule: AlarmRule, device: str) -> float | None:
+        """Return the wall time of the device's last value of the rule's reading, or None if there is none."""
+        if rule.name not in self._rules:
+            return None
+        last = self._values.by_source[_get_source(rule)].get(device)
+        return None if last is None else last.wall_s
+
     def _group_children(self, rule: AlarmRule, current: _Pass) -> dict[str, list[Child]]:
         """Return the children that have had the reading and have no alarm of their own, by gateway."""
         by_gateway = defaultdict[str, list[Child]](list)

@@ -194,3 +194,12 @@ def test_invalid_rule_is_refused(tmp_path: Path, rule: str, error: str) -> None:
     (tmp_path / "edgewater.toml").write_text(rule + '[to.admin]\nfile = "a"\n')
     with pytest.raises(SettingsError, match=error):
         AlarmConfig(tmp_path / "edgewater.toml")
+
+
+def test_silence_of_a_forgotten_device_ends_with_a_reason(stack: ProblemStack) -> None:
+    stack.silence("pump")
+    assert len(stack.run(300, 20)) == 1
+
+    del stack.devices["pump"]
+    (end,) = stack.run(300, 20)
+    assert end.endswith("(it is not expected any more)")

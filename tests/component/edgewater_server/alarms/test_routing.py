@@ -186,6 +186,21 @@ def test_problems_that_begin_together_reach_each_customer_once(stack: Installer,
     assert "step internal" in str(stack.read_texts("admin"))
 
 
+def test_problem_of_a_gateway_ends_for_each_customer_with_its_own_devices(stack: Installer) -> None:
+    stack.watch("problems = true")
+    stack.silence("gw")
+    stack.devices |= {meter: {"seen_at": stack.now_s - 40, "regular": True} for meter in ALL_METERS}
+    stack.run(300, 20)
+
+    stack.devices |= {device: {} for device in ("gw", *METERS["zelkova"])}
+    stack.run(300, 20)
+    assert stack.read_texts("zelkova")[-1].startswith("Over: gw~zelkova-0")
+    assert stack.read_texts("oak") == ["gw~oak-1, gw~oak-2: silent"]
+
+    stack.run(86_400)
+    assert stack.read_texts("oak")[1:] == ["gw~oak-1, gw~oak-2: still silent after the end of alarm 1"]
+
+
 def test_columns_of_a_query_and_names_of_users_reach_only_the_operator(stack: Installer) -> None:
     stack.watch(QUERY)
     acknowledge_alarm(stack.lake, 1, "internal", now=read_utc(stack.clock))

@@ -30,10 +30,10 @@ CHANGED = "ended (its rule was changed)"
 class RecordingService(AlarmService):
     events: list[str]
 
-    def _commit_changes(self, *, everything: bool) -> None:
+    def _queue_events(self, *arguments) -> None:
         for entry, event, _ in self._tracker.events:
             self.events.append(f"{event} ({entry.reason})" if entry.reason else event)
-        super()._commit_changes(everything=everything)
+        super()._queue_events(*arguments)
 
 
 class Plant:
