@@ -15,6 +15,7 @@ from edgewater_server.alarms.queries.query_rules import QueryEvaluator
 from edgewater_server.alarms.queries.query_runner import QueryRunner
 from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_for_workers
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
+from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
 from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
@@ -118,15 +119,21 @@ class RuleEvaluators:
 
     def release_held_ends(self, document: IngestStatus, tracker: AlarmTracker, outbox: NotificationOutbox) -> None:
         """Release the ends of shared alarms whose devices have reported again or have alarms of their own."""
-        if outbox.list_held():
-            releaser = HeldEndReleaser(
-                document["devices"]["devices"],
-                self._silent_readings.get_last_value_s,
-                self._device_details,
-                [*tracker.open.values(), *tracker.closed.values()],
-                self._timeline,
-            )
-            releaser.release(outbox, self._rules)
+        silences = (entry for entry in tracker.open.values() if entry.kind == RuleKind.NO_DATA)
+        buses = [entry for entry in silences if is_bus_alarm(entry.device, entry.reading)]
+        if not buses and not outbox.list_held():
+            return
+
+        releaser = HeldEndReleaser(
+            document["devices"]["devices"],
+            self._silent_readings.get_last_value_s,
+            self._device_details,
+            [*tracker.open.values(), *tracker.closed.values()],
+            self._timeline,
+        )
+        for bus in buses:
+            releaser.end_summaries(bus, self._rules.alarms[bus.rule], outbox)
+        releaser.release(outbox, self._rules)
 
     def list_problems(self) -> list[str]:
         """Return the errors of the rules that cannot be evaluated."""

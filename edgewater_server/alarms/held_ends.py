@@ -4,6 +4,8 @@ The alarm of a site, gateway or bus ends at the first sign of life, and the time
 again. Some of those may be dead. A receiver that was told their names, or a lamp, would take the end for an all-clear.
 So the outbox holds that message until each device has reported again or has another alarm.
 
+Conversely, a bus's alarm can outlast the silence of one receiver's devices. That receiver then gets its end early.
+
 Limits: the end is not held for a device that can get no alarm, nor for longer than a day or twice the rule's timeout.
 Its text then names the device as still silent.
 """
@@ -62,6 +64,13 @@ class HeldEndReleaser:
             if device or site:
                 self._open[rule, device, site].append(entry)
 
+    def end_summaries(self, bus: AlarmRecord, rule: AlarmRule, outbox: NotificationOutbox) -> None:
+        """Queue the end of an open alarm for each receiver whose summary names only devices that are back."""
+        for receiver, devices in outbox.list_open_summaries(bus).items():
+            raised_at = outbox.get_start_time(str(bus.alarm))
+            if all(self._find_return(rule, device, raised_at) for device in devices):
+                outbox.end_summary(bus, receiver, self._timeline.now)
+
     def release(self, outbox: NotificationOutbox, rules: AlarmConfig) -> None:
         """Release each held end that has no device left to wait for."""
         for message in outbox.list_held():
@@ -70,7 +79,7 @@ class HeldEndReleaser:
                 outbox.release(message, {})  # Nothing follows its devices any more, and its text promises nothing.
                 continue
 
-            raised_at = outbox.get_start_time(message)
+            raised_at = outbox.get_start_time(message.number)
             returns = {device: self._find_return(rule, device, raised_at) for device in message.silent_devices}
             silent = [device for device, returned_at in returns.items() if returned_at is None]
             if any(self._is_awaited(rule, device, message) for device in silent):

@@ -22,16 +22,15 @@ import msgspec
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
-from edgewater_server.alarms.redaction import SOMEBODY, redact_alarm
-from edgewater_server.alarms.silence.silent_buses import is_group_alarm
+from edgewater_server.alarms.redaction import SOMEBODY
 from edgewater_server.alarms.table import ALARMS, MESSAGES, MOVED, TIME, merged_column
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
-from lake.devices.reading_settings import get_reading_setting
 from lake.internal_snapshot import InternalSnapshot
 
 from .destinations import Destination, DestinationBook
 from .notification import COUNTED, FIELDS, SENT, Notification
+from .wording import build_fields, qualify_end, redact_record, summarize_record
 
 __all__ = ["NotificationOutbox"]
 
@@ -59,6 +58,7 @@ class _Route:
 
     finished_ids: set[str] = field(default_factory=set)
     is_reached: bool = False
+    has_end: bool = False
 
 
 @dataclass(slots=True)
@@ -72,6 +72,8 @@ class _AlarmRoutes:
     """The first text of each receiver whose messages name no device and no site (see `../routing.py`)."""
     silent_devices: dict[str, dict[str, str]] = field(default_factory=dict)
     """The `silent_devices` of each receiver's first message."""
+    is_open: bool = False
+    """True if the alarm is known to be open, so that the end of a summary is not the end of all its routes."""
 
 
 class NotificationOutbox:
@@ -109,6 +111,10 @@ class NotificationOutbox:
         else:
             self._update_routes(message, row["answer"])
 
+        if row["is_open"]:
+            self._alarms[message.number].is_open = True
+            self._closed_numbers.discard(message.number)
+
     def _update_routes(self, message: Notification, answer: str) -> None:
         """Note that an alarm's message was queued (`answer` is empty) or is finished."""
         if not message.number:
@@ -118,7 +124,7 @@ class NotificationOutbox:
         if not alarm.fields["device"]:
             alarm.fields = message.fields  # The first one may have been a summary.
         is_start = message.fields["event"] == "raised"
-        if message.is_end:
+        if message.is_end and not alarm.is_open:
             self._closed_numbers.add(message.number)
         for destination in self.book.resolve(message.destination):
             if is_start and message.is_summary:
@@ -126,6 +132,7 @@ class NotificationOutbox:
             if is_start and message.silent_devices:
                 alarm.silent_devices[destination.receiver] = message.silent_devices
             route = alarm.routes[destination]
+            route.has_end |= message.is_end
             route.is_reached |= answer in (SENT.answer, COUNTED.answer)
             if answer not in ("", MOVED):
                 route.finished_ids.add(message.id)
@@ -138,6 +145,7 @@ class NotificationOutbox:
             for old_destination, old in old_routes.items():
                 for destination in self.book.resolve(old_destination):
                     alarm.routes[destination].is_reached |= old.is_reached
+                    alarm.routes[destination].has_end |= old.has_end
                     alarm.routes[destination].finished_ids |= old.finished_ids
                     if summary := alarm.summaries.get(old_destination.receiver):
                         alarm.summaries[destination.receiver] = summary
@@ -157,31 +165,64 @@ class NotificationOutbox:
     ) -> None:
         """Queue a notification for each event and destination. The caller must store them before any is sent."""
         for order, (entry, event, text) in enumerate(events):
-            # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
-            digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
-            message_id = f"{digest}-{event.split()[-1]}-{entry.alarm}"
-            versions = [*self._list_versions(entry, device_details(entry.device))]
-            # An end with a reason, such as a user's closing it, does not claim that anything reports again.
-            is_recovery = event == "ended" and not entry.reason
-            silent_devices = self._get_silent_devices(entry) if is_recovery or event == "raised" else {}
+            alarm = self._alarms.get(str(entry.alarm))
+            if alarm is not None and event in ("ended", "taken back"):
+                alarm.is_open = False
+                self._closed_numbers.add(str(entry.alarm))
 
             made_at = now + timedelta(microseconds=order)
-            self._last_position += 1
-            for destination, version, fields in versions:
-                fields["event"] = event
-                fields["text"] = text if version is entry else version.format_event(event, zone, SOMEBODY)
-                if is_recovery:
-                    fields["text"] = _qualify_end(entry, version, fields["text"])
-                message = Notification(
-                    message_id,
-                    destination,
-                    made_at,
-                    fields,
-                    position=self._last_position,
-                    is_untried=True,
-                    is_late=bool(entry.late),
-                    silent_devices=silent_devices.get(destination.receiver, {}),
-                )
+            for message in self._build_messages(entry, event, text, device_details(entry.device), made_at, zone):
+                self._store(message)
+
+    def _build_messages(
+        self,
+        entry: AlarmRecord,
+        event: str,
+        text: str,
+        details: Mapping[str, str],
+        made_at: datetime,
+        zone: tzinfo | None,
+    ) -> list[Notification]:
+        # The alarm's number alone is not unique, because numbers repeat after a backup is restored.
+        digest = hashlib.sha256(repr((entry.key, entry.since.timestamp())).encode()).hexdigest()[:16]
+        message_id = f"{digest}-{event.rsplit(maxsplit=1)[-1]}-{entry.alarm}"
+        # An end with a reason, such as a user's closing it, does not claim that anything reports again.
+        is_recovery = event == "ended" and not entry.reason
+        silent_devices = self._get_silent_devices(entry) if is_recovery or event == "raised" else {}
+        self._last_position += 1
+
+        messages = []
+        for destination, version, fields in self._list_versions(entry, details):
+            fields["event"] = event
+            fields["text"] = text if version is entry else version.format_event(event, zone, SOMEBODY)
+            if is_recovery:
+                fields["text"] = qualify_end(entry, version, fields["text"])
+            message = Notification(
+                message_id,
+                destination,
+                made_at,
+                fields,
+                position=self._last_position,
+                is_untried=True,
+                is_late=bool(entry.late),
+                silent_devices=silent_devices.get(destination.receiver, {}),
+            )
+            messages.append(message)
+        return messages
+
+    def list_open_summaries(self, entry: AlarmRecord) -> dict[str, dict[str, str]]:
+        """Return the `silent_devices` of each receiver whose summary of an open alarm has not ended."""
+        alarm = self._alarms.get(str(entry.alarm))
+        if alarm is None:
+            return {}
+        receivers = {destination.receiver for destination in self._list_destinations(entry)} & alarm.summaries.keys()
+        return {receiver: devices for receiver, devices in alarm.silent_devices.items() if receiver in receivers}
+
+    def end_summary(self, entry: AlarmRecord, receiver: str, now: datetime) -> None:
+        """Queue a held end for one receiver's summary of an alarm that stays open. That is its last message."""
+        self._alarms[str(entry.alarm)].is_open = True
+        for message in self._build_messages(msgspec.structs.replace(entry, until=now), "ended", "", {}, now, None):
+            if message.destination.receiver == receiver:
                 self._store(message)
 
     def _get_silent_devices(self, entry: AlarmRecord) -> dict[str, dict[str, str]]:
@@ -192,9 +233,9 @@ class NotificationOutbox:
         """Return the ends that wait for `release()`."""
         return [message for waiting in self.waiting.values() for message in waiting.values() if message.is_held]
 
-    def get_start_time(self, message: Notification) -> datetime:
-        """Return when the first message of a waiting message's alarm was made."""
-        return self._alarms[message.number].made_at
+    def get_start_time(self, number: str) -> datetime:
+        """Return when the first message of an alarm was made. The alarm must have an open summary or a held end."""
+        return self._alarms[number].made_at
 
     def release(self, message: Notification, changes: dict[str, str]) -> None:
         """Let a held end be sent, with these changes to its fields. The caller must store it first."""
@@ -204,7 +245,12 @@ class NotificationOutbox:
 
     def _list_destinations(self, entry: AlarmRecord) -> list[Destination]:
         if (alarm := self._alarms.get(str(entry.alarm))) is not None:
-            return [*alarm.routes]
+            # Only a summary can end before its alarm does.
+            return [
+                destination
+                for destination, route in alarm.routes.items()
+                if not (route.has_end and destination.receiver in alarm.silent_devices)
+            ]
         return [destination for name in entry.told.splitlines() for destination in self.book.list_current(name)]
 
     def _list_versions(
@@ -215,21 +261,23 @@ class NotificationOutbox:
         summaries = (entry.summaries or {}) | (alarm.summaries if alarm else {})
         has_lost_start = alarm is None and entry.changed_at is not None
         first_fields = {name: alarm.fields[name] for name in _REGISTRY_FIELDS} if alarm else {}
-        fields = _build_fields(entry, details) | first_fields
+        fields = build_fields(entry, details) | first_fields
 
         for destination in self._list_destinations(entry):
             if destination.receiver in summaries and (entry.device or entry.site):
-                version = _summarize(entry, summaries[destination.receiver])
-                yield destination, version, _build_fields(version, {})
+                version = summarize_record(entry, summaries[destination.receiver])
+                yield destination, version, build_fields(version, {})
             elif self.book[destination].selector is None:
                 yield destination, entry, fields
             elif has_lost_start:
                 # By now, the registry may describe another customer's device. The start may also have been a summary.
-                version = _redact(entry) if entry.kind == RuleKind.THRESHOLD else _summarize(entry, entry.rule)
-                yield destination, version, _build_fields(version, {})
+                version = (
+                    redact_record(entry) if entry.kind == RuleKind.THRESHOLD else summarize_record(entry, entry.rule)
+                )
+                yield destination, version, build_fields(version, {})
             else:
-                version = _redact(entry)
-                yield destination, version, _build_fields(version, details) | first_fields
+                version = redact_record(entry)
+                yield destination, version, build_fields(version, details) | first_fields
 
     def list_routes(self, entries: Iterable[AlarmRecord]) -> Iterator[tuple[Receiver, dict[str, str]]]:
         """Yield the settings of each destination of each alarm, with the fields that its address may contain."""
@@ -340,11 +388,11 @@ def _query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]
     if MESSAGES not in snapshot.tables:
         return []
 
-    condition = "is_waiting"
+    condition, is_open = "is_waiting", "false"
     if ALARMS in snapshot.tables and "number" in {column.name for column in snapshot.columns(MESSAGES)}:
-        condition += f""" OR number IN (SELECT number FROM messages WHERE is_waiting
-            UNION SELECT alarm::VARCHAR FROM {ALARMS} WHERE state = 'raised')"""  # noqa: S608 - constants
-    sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting FROM {MESSAGES})
+        is_open = f"number IN (SELECT alarm::VARCHAR FROM {ALARMS} WHERE state = 'raised')"  # noqa: S608 - constants
+        condition += " OR is_open OR number IN (SELECT number FROM messages WHERE is_waiting)"
+    sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting, {is_open} AS is_open FROM {MESSAGES})
         FROM messages WHERE {condition} ORDER BY made_at"""  # noqa: S608 - constants
     return snapshot.query(sql).dicts()
 
@@ -355,42 +403,3 @@ def _get_position(row: Mapping[str, Any]) -> int:
 
 def _get_destination(row: Mapping[str, Any]) -> Destination:
     return Destination(row["receiver"], row.get("destination") or "")
-
-
-def _redact(entry: AlarmRecord) -> AlarmRecord:
-    """Return the alarm as a limited viewer sees it. Its site stays, because its receivers were chosen at that site."""
-    row = redact_alarm(msgspec.structs.asdict(entry))
-    columns = ("text", "subject", "reading", "stream", "value", "bound", "reason")
-    return msgspec.structs.replace(entry, **{column: row[column] for column in columns})
-
-
-def _summarize(entry: AlarmRecord, text: str) -> AlarmRecord:
-    return msgspec.structs.replace(_redact(entry), device="", site="", reading="", text=text, subject=text)
-
-
-def _qualify_end(entry: AlarmRecord, version: AlarmRecord, text: str) -> str:
-    """Keep the end of a shared alarm from saying that all its devices are back. `release()` may know better later."""
-    is_summary = bool(entry.device or entry.site) and not (version.device or version.site)
-    if is_summary and entry.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM):
-        return f"Alarm {entry.alarm} has ended, but this may still apply: {version.subject}"
-    if is_group_alarm(entry.device, entry.site, entry.reading):
-        return f"{text}; a device that is still silent will get its own alarm"
-    return text
-
-
-def _build_fields(entry: AlarmRecord, details: Mapping[str, str]) -> dict[str, str]:
-    values = {
-        "alarm": entry.rule,
-        "number": entry.alarm,
-        "device": entry.device,
-        "name": details.get("name", entry.device),
-        "site": entry.site,
-        "reading": entry.reading,
-        "severity": entry.severity,
-        "value": entry.value,
-        "bound": entry.bound,
-        "unit": get_reading_setting(details, entry.stream or "", entry.reading, "unit"),
-        "since": entry.since.isoformat(),
-        "until": entry.until and entry.until.isoformat(),
-    }
-    return {name: "" if value is None else str(value) for name, value in values.items()}

@@ -123,6 +123,24 @@ def test_device_that_returns_later_gets_its_all_clear_then_and_once(market: Mark
     assert datetime.fromisoformat(fields["until"]) == returned_at
 
 
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_customer_whose_devices_are_back_is_told_once_while_the_bus_alarm_lasts(
+    market: Market, is_restarted: bool
+) -> None:
+    meters = [f"gw~oak-{number}" for number in range(5)]
+    market.lose(["gw~elm", *meters], alive=["gw"])
+    market.report(60, "gw~elm")
+    assert market.texts["elm"] == ["gw~elm: silent", "Over: gw~elm: silent"]
+    assert market.texts["elm-lamp"] == ["ON", "OFF"]
+    assert len(market.texts["operator"]) == len(market.texts["oak"]) == 1
+
+    if is_restarted:
+        market.restart()
+    market.report(40, "gw~elm", *meters)
+    assert [len(market.texts[name]) for name in RECEIVERS] == [2] * len(RECEIVERS)
+    assert market.texts["oak"][-1] == "Over: gw~oak-0, gw~oak-1, gw~oak-2 and 2 more: silent"
+
+
 def test_device_that_returns_without_its_reading_gets_no_all_clear(market: Market) -> None:
     market.lose(["oak", "elm"], 'silent = "1m"\nreading = "t"')
     market.run(140, {"oak": 4.0, "elm": NOTHING})
