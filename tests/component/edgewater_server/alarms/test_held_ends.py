@@ -17,7 +17,7 @@ from edgewater_server.alarms.delivery.notification import SENT, Notification, Ou
 from edgewater_server.alarms.receivers.payloads import build_payload
 from edgewater_server.alarms.routing import AlarmRouter
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import close_alarm
+from edgewater_server.alarms.table import acknowledge_alarm, close_alarm
 from lake.commits import Commits, open_commits
 from tests.support.fakes.probe_plant import NOTHING, Plant
 
@@ -136,8 +136,11 @@ def test_customer_whose_devices_are_back_is_told_once_while_the_bus_alarm_lasts(
 
     if is_restarted:
         market.restart()
+    acknowledge_alarm(market.lake, 1, "anna", now=read_utc(market.clock))
+    market.report(40, "gw~elm")
     market.report(40, "gw~elm", *meters)
-    assert [len(market.texts[name]) for name in RECEIVERS] == [2] * len(RECEIVERS)
+    counts = {name: len(texts) for name, texts in market.texts.items()}
+    assert counts == {"operator": 3, "oak": 3, "elm": 2, "elm-chat": 2, "elm-lamp": 2, "lamp": 2}
     assert market.texts["oak"][-1] == "Over: gw~oak-0, gw~oak-1, gw~oak-2 and 2 more: silent"
 
 
