@@ -10,8 +10,8 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass, replace
 
+from lake.derived.macro_versions import list_macro_versions
 from lake.derived.sources import Source
-from lake.query.macros.series_macros import SERIES_VERSION, uses_series_macros
 from lake.query.views.wide_view import WideColumn
 
 __all__ = ["DAY_US", "HOUR_US", "Neighbors", "Plan", "Reach", "Scan", "Shift", "sum_shifts"]
@@ -172,8 +172,7 @@ class Plan:
             inputs.append(("time zone", None, None, self.timezone))
         if any(source.children for source in self.sources.values()):
             inputs.append(("inherited", None, None, ""))  # In the results of earlier releases, children have no site.
-        if uses_series_macros(self.sql):
-            inputs.append(("series macros", None, None, str(SERIES_VERSION)))  # The SQL has only their calls.
+        inputs += [(macros, None, None, str(version)) for macros, version in list_macro_versions(self.sql)]
 
         text = self._list_names()
         types = [

@@ -1,13 +1,13 @@
 """SQL macros that turn irregular readings into regular ones: `resample`, `time_weighted_avg` and `time_in_state`.
 
 They are built from the stages in `series_spans.py`, as is `counter_increase` in `counter_macro.py`.
+
+If a change gives an existing call another result, raise its version in `lake/derived/macro_versions.py`.
 """
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
 from __future__ import annotations
-
-import re
 
 from lake.query.macros.counter_macro import COUNTER_MACRO
 from lake.query.macros.series_spans import (
@@ -19,10 +19,7 @@ from lake.query.macros.series_spans import (
     select_spans,
 )
 
-__all__ = ["SERIES_COLUMNS", "SERIES_MACROS", "SERIES_VERSION", "uses_series_macros"]
-
-SERIES_VERSION = 3
-"""Raise this when an existing call can give another result. Jobs then recompute the results that are not frozen."""
+__all__ = ["SERIES_COLUMNS", "SERIES_MACROS"]
 
 SERIES_COLUMNS = {
     "resample": ("ts", "value"),
@@ -31,12 +28,6 @@ SERIES_COLUMNS = {
     "time_in_state": ("window_start", "state", "duration_s"),
 }
 """The columns of each macro's result that follow `device` and `name`. The first is the time."""
-
-_SERIES_CALL = re.compile(rf'\b({"|".join(SERIES_COLUMNS)})"?\s*\(', re.IGNORECASE)
-
-
-def uses_series_macros(sql: str) -> bool:
-    return _SERIES_CALL.search(sql) is not None
 
 
 def _select_number_pieces() -> str:

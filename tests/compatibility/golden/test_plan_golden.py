@@ -25,6 +25,8 @@ from stream_jobs.engine.registration import register_job
 
 GOLDEN = Path(__file__).parent / "derived" / "plans.jsonl"
 ZONES = ("UTC", "Europe/Vienna")
+CORRECTED = ("series: lifetime total",)
+"""The release stored wrong results for these queries, so they have another fingerprint, but the same other hashes."""
 
 
 def read_cases() -> list[dict[str, Any]]:
@@ -71,7 +73,10 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InternalSnaps
 @pytest.mark.parametrize("timezone", ZONES)
 def test_plans_have_the_hashes_that_the_release_stored(snapshot: InternalSnapshot, timezone: str) -> None:
     cases = read_cases()
-    recorded = {case["name"]: case[timezone] for case in cases}
+    recorded = {case["name"]: case[timezone].split() for case in cases}
+    computed = {case["name"]: compute_hashes(snapshot, case, timezone).split() for case in cases}
 
     assert len(recorded) > 100
-    assert {case["name"]: compute_hashes(snapshot, case, timezone) for case in cases} == recorded
+    for name in CORRECTED:
+        assert computed[name].pop(0) != recorded[name].pop(0)
+    assert computed == recorded

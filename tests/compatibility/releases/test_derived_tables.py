@@ -50,7 +50,7 @@ def test_frozen_results_are_read_although_their_readings_are_gone(release, folde
         if release.name != "b4a9e3b"  # It stored no fingerprints.
     ],
 )
-def test_no_table_of_a_release_has_to_be_computed_again(sample, kind, tmp_path):
+def test_no_table_of_a_release_is_computed_again_unless_its_macro_was_corrected(sample, kind, tmp_path):
     """The engine recomputes a table whose plan has another fingerprint than its progress."""
     (catalog,) = unpacked(sample, kind, tmp_path).glob("**/lake/tables/job_catalog")
     stored, planned = {}, {}
@@ -65,8 +65,10 @@ def test_no_table_of_a_release_has_to_be_computed_again(sample, kind, tmp_path):
                 planned[entry.name] = plan_final_table(snapshot, entry).plan.fingerprint
                 stored[entry.name] = progress.definition
 
+    # The release 1c86a67c could bill a lifetime total's dip.
+    corrected = {"costs"} if (sample.name, kind) == ("1c86a67c", "meters") else set()
     assert stored
-    assert planned == stored
+    assert {name for name in stored if planned[name] != stored[name]} == corrected
 
 
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):

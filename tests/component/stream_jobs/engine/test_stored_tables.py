@@ -221,7 +221,7 @@ def test_new_version_of_the_macros_recomputes_the_results_that_are_not_frozen(wo
     close_cached_databases()  # An instance keeps its macros.
     request.addfinalizer(close_cached_databases)
     with monkeypatch.context() as earlier:
-        earlier.setattr("lake.derived.plan.uses_series_macros", lambda _: False)
+        earlier.setattr("lake.derived.plan.list_macro_versions", lambda _: ())
         earlier.setattr("lake.query.instance_setup.MACROS", [earlier_macro])
         world.start("SELECT ts AS start, value AS total FROM resample(readings, '1 min', max_gap := '1 min')")
         for value in (1, 2, 3):
