@@ -46,7 +46,7 @@ from .device_names import DeviceNames
 from .field_keys import FieldKeys
 from .item_order import resolve_in_message
 from .items import Item, split_items, to_places
-from .json_fast_path import FlatJsonReader, ObjectColumns
+from .json_fast_path import JsonFastPath, ObjectColumns
 from .line_decoder import DecodedLines, LineDecoder
 from .partial_letters import fits_into_letter
 from .payload_times import DstTime, convert_formatted_time, parse_time, parse_times_us
@@ -63,14 +63,14 @@ _ARRAY_OBJECTS_MIN = 6
 
 
 def _allows_fast_path(rule: MappingRule) -> bool:
-    """Return True if the rule stores the numbers of one object as they are, under names that no value changes."""
+    """Return True if the rule stores the values of one object without scaling, under names that no value changes."""
     splits_payload = rule.unpack or rule.items
     computes_names = rule.reading.fields or rule.prefix
     has_special_times = rule.time_parts or rule.time_format
     return not (splits_payload or computes_names or has_special_times or rule.scales)
 
 
-def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
+def _create_fast_path(rule: MappingRule) -> JsonFastPath:
     route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts), FieldKeys.create(rule))
 
     def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
@@ -81,7 +81,7 @@ def _create_fast_path(rule: MappingRule) -> FlatJsonReader:
             raise RejectError(left_out.reasons[0])
         return collector.numbers, collector.bytes
 
-    return FlatJsonReader(read, rule.value)
+    return JsonFastPath(read, route.convert_string, rule.value)
 
 
 @functools.cache
@@ -114,7 +114,7 @@ class MessageDecoder:
         self._routes: dict[str, TopicRoute | None] = {}
         self.lines = LineDecoder(mapping, payload_bytes_max, self.decode_value)
 
-        self._fast_paths: dict[int, FlatJsonReader] = {}
+        self._fast_paths: dict[int, JsonFastPath] = {}
         if mapping.stream == READINGS and mapping.format == "json" and only_paths is None:
             for rule in mapping.rules:
                 if _allows_fast_path(rule):
@@ -134,17 +134,19 @@ class MessageDecoder:
                 return []  # The mapping skips this topic.
             check_payload_size(payload, self._payload_bytes_max)
 
-            if route.flat is not None and (flat := route.flat.read(payload, route.reading)) is not None:
+            if route.fast_path is not None and (result := route.fast_path.read(payload, route.reading)) is not None:
                 rule = route.rule
-                fields, readings, size = flat
-                device = route.device or self._resolve_device(rule, topic, fields.get)
-                at_us = parse_time(fields.get(rule.time), rule.timezone, rule.keeps_old_times) if rule.time else None
+                fields, numbers, texts, size = result
+                device = route.device or self._resolve_device(rule, topic, functools.partial(find_field, fields))
+                at_us = None
+                if rule.time:
+                    at_us = parse_time(find_field(fields, rule.time), rule.timezone, rule.keeps_old_times)
                 if at_us is None:
-                    return [DecodedItem(device, received_us, True, readings, (), size)]
+                    return [DecodedItem(device, received_us, True, numbers, (), size, texts)]
                 if isinstance(at_us, int):
-                    return [DecodedItem(device, at_us, False, readings, (), size)]
+                    return [DecodedItem(device, at_us, False, numbers, (), size, texts)]
                 time_us = at_us.choose_by_arrival(received_us)
-                return [DecodedItem(device, time_us, False, readings, (), size, dst_time=at_us)]
+                return [DecodedItem(device, time_us, False, numbers, (), size, texts, dst_time=at_us)]
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
@@ -242,10 +244,10 @@ class MessageDecoder:
                 return None  # A topic is skipped, or a payload is too large.
 
             rule = routes[0].rule
-            flat = routes[0].flat
-            if flat is None or {route.flat for route in routes} != {flat}:
+            fast_path = routes[0].fast_path
+            if fast_path is None or {route.fast_path for route in routes} != {fast_path}:
                 return None  # The messages do not share one rule with a fast path.
-            if (columns := flat.read_uniform(payloads, (route.reading for route in routes))) is None:
+            if (columns := fast_path.read_uniform(payloads, (route.reading for route in routes))) is None:
                 return None
             return self._to_uniform_items(rule, topics, [route.device for route in routes], columns, received_us)
         except RejectError:
@@ -258,12 +260,12 @@ class MessageDecoder:
 
         try:
             route = self._routes.get(topic) or self._get_route(topic)
-            if route is None or route.flat is None or len(payload) > self._payload_bytes_max:
+            if route is None or route.fast_path is None or len(payload) > self._payload_bytes_max:
                 return None
             if _may_index_array(route.rule):
                 return None
 
-            columns = route.flat.read_array(payload, route.reading)
+            columns = route.fast_path.read_array(payload, route.reading)
             if columns is None or is_senml(columns.objects):
                 return None
 

@@ -1,17 +1,19 @@
-"""A fast path for the most common payload: a flat JSON object whose readings are numbers. No I/O.
+"""A fast path for the most common payload: a JSON object without arrays. No I/O.
 
-A device sends the same fields every time, so the effect of a rule on a set of fields is computed once and cached. The
-elements of an array and the records of a Kafka topic mostly have the same fields too, so they are read as columns.
+A device sends the same fields every time, so the effect of a rule on a layout of fields is computed once and cached.
+The elements of an array and the records of a Kafka topic mostly have the same fields too. They are read as columns if
+they are flat and their readings are numbers.
 
 Guarantees: the result is either exactly what the general path in `decode.py` would produce, or None, in which case that
 path is used.
 
-Limits: the cache takes about CACHED_BYTES_MAX of memory (see `CacheBudget`), and a payload that is one object has
-at most PAYLOAD_BYTES_MAX.
+Limits: a rule's layouts take about CACHED_BYTES_MAX of memory (see `CacheBudget`), and the meanings of its last
+CACHED_STRINGS_MAX strings are kept. A payload that is one object has at most PAYLOAD_BYTES_MAX.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
@@ -19,18 +21,25 @@ from typing import Any, NamedTuple
 import msgspec
 
 from edgewater.errors import RejectError
-from edgewater.limits import MIB
+from edgewater.limits import MIB, STRING_BYTES_MAX
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.reading_values import ReadingValue
 from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
-__all__ = ["FlatJsonReader", "ObjectColumns"]
+from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES
+from .payloads import find_field
+
+__all__ = ["JsonFastPath", "ObjectColumns"]
 
 CACHED_BYTES_MAX = 32 * MIB
+CACHED_STRINGS_MAX = 256
 PAYLOAD_BYTES_MAX = 4096
+assert PAYLOAD_BYTES_MAX <= STRING_BYTES_MAX  # No string is too long for a reading, so its conversion cannot fail.
 _EXACT_FLOAT_LIMIT = float(1 << 53)
 _NUMBERS = (float, int, bool)
 _FlatObject = dict[str, float | int | bool | str | None]
-_parse = msgspec.json.Decoder(_FlatObject).decode
+_parse_object = msgspec.json.Decoder(dict[str, Any]).decode
+_parse_flat = msgspec.json.Decoder(_FlatObject).decode
 _parse_array = msgspec.json.Decoder(list[_FlatObject]).decode
 
 ExtractReadings = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
@@ -41,15 +50,16 @@ It raises RejectError if the object needs more than the fast path can do.
 
 
 class _ObjectLayout(NamedTuple):
-    """A plan for reading all objects that have the same fields and types."""
+    """A plan for reading all objects that have the same fields and types, at every level."""
 
     quotes: int
     """The expected number of quote characters. More could mean a duplicate field, which msgspec would silently
     overwrite.
     """
-    fields: tuple[tuple[str, str], ...]
-    """Pairs of (reading name, field name)."""
+    fields: tuple[tuple[str, int], ...]
+    """Pairs of (reading name, index of its value), where the values are in the order of `_flatten()`."""
     bytes: int
+    """The size of the readings in a batch, if all are numbers."""
 
 
 _UNSUPPORTED = _ObjectLayout(-1, (), 0)
@@ -65,36 +75,56 @@ class ObjectColumns(NamedTuple):
     """The size of one object's readings in a batch."""
 
 
-class FlatJsonReader:
+class JsonFastPath:
     """The fast path for one rule."""
 
-    def __init__(self, read: ExtractReadings, value_field: str) -> None:
-        """If an object has the field `value_field`, the name of its reading comes from the topic."""
+    def __init__(self, read: ExtractReadings, convert_string: Callable[[str], ReadingValue], value_field: str) -> None:
+        """If an object has a field at the path `value_field`, the names of its readings come from the topic."""
         self._value_field = value_field
         self._read = read
-        self._shapes: dict[tuple[object, ...], _ObjectLayout] = {}
-        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._shapes])
+        self._convert_string = functools.lru_cache(CACHED_STRINGS_MAX)(convert_string)
+        self._layouts: dict[tuple[object, ...], _ObjectLayout] = {}
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._layouts])
 
-    def read(self, payload: bytes, reading: str) -> tuple[dict[str, Any], dict[str, float], int] | None:
-        """Return the object, its readings and their size in a batch, or None if the fast path does not apply."""
+    def read(self, payload: bytes, reading: str) -> tuple[dict[str, Any], dict[str, float], dict[str, str], int] | None:
+        """Return the object, its numbers, its texts and their size in a batch, or None for the general path."""
         if len(payload) > PAYLOAD_BYTES_MAX or payload[:1] != b"{":
             return None
         try:
-            value: dict[str, Any] = _parse(payload)
+            document = _parse_object(payload)
         except DECODE_ERRORS:
             return None
 
-        quotes, fields, size = self._get_layout(value, reading)
+        inner_names: Sequence[tuple[str, ...]] = ()
+        if payload.count(b"{") == 1:
+            values = [*document.values()]
+        else:
+            values, inner_names = _flatten(document)
+        quotes, fields, size = self._get_layout(document, values, inner_names, reading)
         if payload.count(b'"') != quotes:
             return None  # The layout is not supported, or a field may be there twice.
 
-        readings = {}
-        for name, field in fields:
-            number = value[field]
-            if not -_EXACT_FLOAT_LIMIT < number < _EXACT_FLOAT_LIMIT:
+        numbers = {}
+        texts = {}
+        for name, index in fields:
+            value = values[index]
+            if type(value) is str:
+                number, text = self._convert_string(value)
+                if number is None and text is not None:
+                    texts[name] = text
+                    size += READING_BYTES + len(name.encode()) + len(text.encode())
+                elif number is not None and text is None:
+                    numbers[name] = number
+                else:
+                    return None  # The string stands for no reading, or for both a number and a text.
+            elif -_EXACT_FLOAT_LIMIT < value < _EXACT_FLOAT_LIMIT:
+                numbers[name] = float(value)
+            else:
                 return None  # The general path keeps the digits that a float would lose.
-            readings[name] = float(number)
-        return value, readings, size
+
+        if size > ITEM_BYTES_MAX:
+            return None  # The general path splits the item.
+        return document, numbers, texts, size
 
     def read_uniform(self, payloads: Sequence[bytes], readings: Iterable[str]) -> ObjectColumns | None:
         """Read payloads that all have the same layout, or return None if they do not.
@@ -104,7 +134,7 @@ class FlatJsonReader:
         if max(map(len, payloads)) > PAYLOAD_BYTES_MAX:
             return None
         try:
-            objects = [*map(_parse, payloads)]
+            objects = [*map(_parse_flat, payloads)]
         except DECODE_ERRORS:
             return None
 
@@ -126,7 +156,11 @@ class FlatJsonReader:
 
     def _to_columns(self, objects: list[dict[str, Any]], text: bytes, reading: str) -> ObjectColumns | None:
         """Return the columns of the objects that were parsed from `text`, or None if their layouts differ."""
-        layout = self._get_layout(objects[0], reading)
+        first_values = [*objects[0].values()]
+        layout = self._get_layout(objects[0], first_values, (), reading)
+        if any(type(first_values[index]) is str for _, index in layout.fields):
+            return None  # The columns of readings hold only numbers.
+
         names = [*objects[0]]
         # No object with these fields and types has fewer quotes than the layout, so the total is enough to check.
         if text.count(b'"') != layout.quotes * len(objects) or [*chain.from_iterable(objects)] != names * len(objects):
@@ -139,34 +173,65 @@ class FlatJsonReader:
             if len(types) > 1 and not types.issubset(_NUMBERS):
                 return None  # The layout of the first object does not hold for all.
 
-        readings = {name: fields[field] for name, field in layout.fields}
+        readings = {name: fields[names[index]] for name, index in layout.fields}
         if any(min(column) <= -_EXACT_FLOAT_LIMIT or max(column) >= _EXACT_FLOAT_LIMIT for column in readings.values()):
             return None  # The general path keeps the digits that a float would lose.
         return ObjectColumns(objects, fields, readings, layout.bytes)
 
-    def _get_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
-        key = (reading if self._value_field in value else "", *value, *map(type, value.values()))
-        layout = self._shapes.get(key)
+    def _get_layout(
+        self, document: dict[str, Any], values: list[Any], inner_names: Sequence[tuple[str, ...]], reading: str
+    ) -> _ObjectLayout:
+        """Return the layout of `document`. `values` and `inner_names` are its result of `_flatten()`."""
+        # Objects that name their own readings share one layout, however many topics they come from.
+        is_named_by_topic = self._value_field in document
+        if inner_names and self._value_field and not is_named_by_topic:
+            is_named_by_topic = find_field(document, self._value_field) is not None
+
+        # The types tell which values are objects, and so where each tuple of inner names belongs.
+        key = (reading if is_named_by_topic else "", *document, *map(type, values), *inner_names)
+        layout = self._layouts.get(key)
         if layout is None and self._budget.admit():
-            layout = self._shapes[key] = self._compute_layout(value, reading)
+            layout = self._layouts[key] = self._compute_layout(document, values, reading)
             self._budget.charge(ENTRY_BYTES + measure_bytes(key) + measure_bytes(layout))
         return layout or _UNSUPPORTED
 
-    def _compute_layout(self, value: dict[str, Any], reading: str) -> _ObjectLayout:
-        """Apply the rule to an object whose values are the fields' indexes, which reveals the field behind each
-        reading.
-        """
-        names = list(value)
-        indexes = {name: None if value[name] is None else float(index) for index, name in enumerate(names)}
+    def _compute_layout(self, document: dict[str, Any], values: list[Any], reading: str) -> _ObjectLayout:
+        """Apply the rule to an object whose values are their own indexes, which reveals the value of each reading."""
+        types = [type(value) for value in values]
+        if list in types:
+            return _UNSUPPORTED
+
         try:
-            readings, size = self._read(indexes, reading)
+            readings, size = self._read(_replace_values_with_indexes(document), reading)
         except RejectError:
             return _UNSUPPORTED
-
-        fields = tuple((name, names[int(number)]) for name, number in readings.items())
-        if not fields or any(type(value[field]) not in _NUMBERS for _, field in fields):
+        if not 0 < len(readings) <= ITEM_READINGS_MAX:
             return _UNSUPPORTED
 
-        string_count = sum(type(field_value) is str for field_value in value.values())
-        quotes = 2 * (len(value) + string_count)
+        fields = tuple((name, int(index)) for name, index in readings.items())
+        quotes = 2 * (len(values) + types.count(str))  # Each value has a name, which is in quotes too.
         return _ObjectLayout(quotes, fields, size)
+
+
+def _flatten(document: dict[str, Any]) -> tuple[list[Any], list[tuple[str, ...]]]:
+    """Return the values of all levels in breadth-first order, and the field names of each inner object."""
+    values = [*document.values()]
+    inner_names = []
+    for value in values:  # The list is also the queue of the search, so it grows.
+        if type(value) is dict:
+            inner_names.append(tuple(value))
+            values.extend(value.values())
+    return values, inner_names
+
+
+def _replace_values_with_indexes(document: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy in which each number, boolean and string is replaced by its index in `_flatten()`."""
+    copy = dict(document)
+    places = [(copy, name) for name in copy]
+    for index, (parent, name) in enumerate(places):  # The list grows, as in `_flatten()`.
+        if type(parent[name]) is dict:
+            inner = parent[name] = dict(parent[name])
+            places.extend((inner, inner_name) for inner_name in inner)
+        elif parent[name] is not None:
+            parent[name] = float(index)
+    return copy

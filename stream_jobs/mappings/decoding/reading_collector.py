@@ -30,7 +30,7 @@ from stream_jobs.mappings.vendors.vendor_records import VendorRecord
 
 from .decoded_items import READING_BYTES
 from .field_keys import FieldKeys, PlacedKeys
-from .json_fast_path import FlatJsonReader
+from .json_fast_path import JsonFastPath
 from .payloads import DEPTH_MAX, find_field
 from .reading_names import NAME_BYTES_MAX, shorten_reading_name
 from .units import split_unit
@@ -56,10 +56,21 @@ class TopicRoute(NamedTuple):
     reading: str
     ignore: frozenset[str]
     keys: FieldKeys | None
-    flat: FlatJsonReader | None = None
+    fast_path: JsonFastPath | None = None
     declares_strings: bool = False
     keeps_empty_texts: bool = True
     """False for separated text such as `21.5,,40`, which has no other way to leave a value out."""
+
+    def convert_string(self, value: str) -> ReadingValue:
+        """Return the reading that a string stands for. Raise RejectError if it cannot be one."""
+        rule = self.rule
+        if rule.units and (parts := split_unit(value))[1] in rule.units:
+            value = parts[0]
+        elif self.declares_strings and value not in rule.values:
+            return convert_declared_string(value)
+        elif not value.strip() and value not in rule.values and self.keeps_empty_texts:
+            return EMPTY_TEXT
+        return to_reading_value(rule.values.get(value, value), numbers_in_text=True)
 
 
 class LeftOut:
@@ -324,19 +335,13 @@ class ReadingCollector:
 
     def _convert(self, value: Any, path: str, *, is_named: bool) -> ReadingValue:
         """Return the reading that a value stands for. Raise RejectError if it cannot be one."""
-        rule = self._rule
         if type(value) is bytes:
             if not is_named:
                 raise DecodeError(f"field {quote_value(path)} is binary; list it in `names` to keep it as base64")
             return ReadingValue(None, check_text(base64.b64encode(value).decode()) or None)
         if isinstance(value, str):
-            if rule.units and (parts := split_unit(value))[1] in rule.units:
-                value = parts[0]
-            elif self._route.declares_strings and value not in rule.values:
-                return convert_declared_string(value)
-            elif not value.strip() and value not in rule.values and self._route.keeps_empty_texts:
-                return EMPTY_TEXT
-        return to_reading_value(rule.values.get(value, value), numbers_in_text=True)
+            return self._route.convert_string(value)
+        return to_reading_value(value)
 
     def _add(self, name: str, number: float | None, text: str | None) -> None:
         if self.texts.get(name) == "":  # Of two fields with one name, the empty one gives way.
