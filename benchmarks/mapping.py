@@ -3,10 +3,12 @@
     python benchmarks/mapping.py                       # Mosquitto where installed, else the embedded broker
     python benchmarks/mapping.py --broker embedded --messages 20000 --devices 100
     python benchmarks/mapping.py --gmqtt DIRECTORY     # where `pip install --target DIRECTORY gmqtt` put it
+    python benchmarks/mapping.py --decoding-only --release 1c86a67c
 
 The baseline copies each message into one Kafka record (support/bare_mapping.py), using paho and, with `--gmqtt`, gmqtt.
 The output shows medians of messages per second until all are durable and acknowledged, CPU microseconds per message for
-each process, peak memory and the rate of decoding alone.
+each process and peak memory. A second table has the CPU time of decoding alone, also for messages with texts and nested
+objects, such as Zigbee2MQTT's and Tasmota's (support/json_decoding.py).
 
 The exit status is 1 unless Kafka holds each published value exactly once. At most `--window` publishes are in flight,
 and a run times out after 120 s.
@@ -15,6 +17,7 @@ and a run times out after 120 s.
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import struct
 import subprocess
@@ -39,17 +42,18 @@ from edgewater.protocol.wire import decode_columns
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import load_mappings
-from tests.support.processes import Product, edgewater
+from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.released_wheels import unpacked_release
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
 from tests.support.wait import until
 
 CONFIG = '[[mappings]]\nname = "bench"\ntopic = "plant/+/state"\ndevice = "{1}"\ntime = "at"\n'
 PARTITIONS = 4
 TIMEOUT_S = 120.0
+DECODED_MESSAGES_MAX = 3000
+"""Short turns see the same load on the machine."""
 
 
 def payload_of(number: int) -> bytes:
@@ -79,14 +83,36 @@ def publish(port: int, root: str, numbers: range, devices: int, window: int) -> 
     client.socket.close()
 
 
-def decoding_rate(config: Path, messages: int, devices: int) -> float:
-    """Messages a second of decoding alone."""
-    decoder = MessageDecoder(load_mappings(config)[0], 65536)
-    made = [(f"plant/device-{number % devices}/state", payload_of(number)) for number in range(messages)]
-    start = time.perf_counter()
-    for topic, payload in made:
-        decoder.decode(topic, payload, 1)
-    return messages / (time.perf_counter() - start)
+def measure_decoding(source: Path, messages: int, devices: int) -> dict[str, float]:
+    """Return the CPU microseconds in which the packages in `source` decode each kind of message."""
+    script = Path(__file__).parent / "support" / "json_decoding.py"
+    command = [sys.executable, "-P", str(script), str(messages), str(devices)]
+    output = subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(source)})
+    return json.loads(output)
+
+
+def report_decoding(arguments: argparse.Namespace) -> None:
+    """Print the medians of decoding alone. This code and the release take turns."""
+    messages = min(arguments.messages, DECODED_MESSAGES_MAX)
+    own_runs = []
+    release_runs = []
+    for _ in range(arguments.runs):
+        own_runs.append(measure_decoding(ROOT, messages, arguments.devices))
+        if arguments.release:
+            release_runs.append(measure_decoding(unpacked_release(arguments.release), messages, arguments.devices))
+
+    titles = ["decoding alone", "CPU us"]
+    if release_runs:
+        titles += [f"{arguments.release}, CPU us", "ratio"]
+    print(row(*titles))
+    print(row(*["---"] * len(titles)))
+
+    for kind in own_runs[0]:
+        cells = [median(run[kind] for run in own_runs)]
+        if release_runs:
+            ratios = [own[kind] / released[kind] for own, released in zip(own_runs, release_runs, strict=True)]
+            cells += [median(run[kind] for run in release_runs), median(ratios)]
+        print(row(kind, *cells))
 
 
 def read_accepted_batches(servers: str) -> Iterator[tuple[Any, Any]]:
@@ -206,6 +232,8 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--broker-in-flight-max", type=int, default=10_000, help="Mosquitto's max_inflight_messages")
     parser.add_argument("--gmqtt", default="", metavar="DIRECTORY", help="where gmqtt is installed: measure it too")
+    parser.add_argument("--release", metavar="COMMIT", help="also measure the decoding of this release")
+    parser.add_argument("--decoding-only", action="store_true", help="start no services")
     parser.add_argument("--quick", action="store_true", help="a second's worth, embedded, to see that it works")
     arguments = parser.parse_args()
     kind = arguments.broker or ("mosquitto" if mosquitto_binary() else "embedded")
@@ -213,6 +241,10 @@ def main() -> int:
         arguments.messages = 500
         arguments.runs = 1
         kind = "embedded"
+    if arguments.decoding_only:
+        report_decoding(arguments)
+        return 0
+
     found: dict[str, list[dict[str, Any]]] = {"mapping": []}
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -227,18 +259,16 @@ def main() -> int:
                     found.setdefault(title, []).append(bare_run(other, broker.port, pids, servers, numbers, arguments))
             status = process.status() or {}
             landed = landed_numbers(servers)
-        alone = decoding_rate(folder / "edgewater.toml", arguments.messages, arguments.devices)
     expected = {number + 0.5: 1 for number in range(arguments.runs * arguments.messages)}
     problems = [run["problem"] for runs in found.values() for run in runs if run.get("problem")]
     if landed != expected:
         problems.append(f"{len(expected)} values were published; the log has {len(landed)}, {landed.total()} in all")
     print(f"{kind} broker, {arguments.messages} messages of {arguments.devices} devices, {arguments.runs} runs\n")
     report(found, arguments.messages)
-    rate = median(arguments.messages / run["seconds"] for run in found["mapping"])
     published = median(arguments.messages / run["published_s"] for run in found["mapping"])
-    print(
-        f"\npublished at {published:,.0f}/s; decoding alone {alone:,.0f}/s: the whole way has {rate / alone:.2f} of it"
-    )
+    print()
+    report_decoding(arguments)
+    print(f"\npublished at {published:,.0f}/s")
     print(
         f"rows a batch {status['durable_rows'] / status['durable_batches']:.1f}; dead letters {status['dead_letters']}"
     )
