@@ -48,14 +48,23 @@ RIGHT = """
 class Simulators:
     """The processes of the devices."""
 
-    def __init__(self, port: int, devices: int, arguments: argparse.Namespace, first: int = 0) -> None:
-        script = Path(__file__).parent / "support" / "simulated_devices.py"
+    def __init__(
+        self,
+        port: int,
+        devices: int,
+        arguments: argparse.Namespace,
+        first: int = 0,
+        *,
+        rows: int = ROWS,
+        simulator: str = "simulated_devices.py",
+    ) -> None:
+        script = Path(__file__).parent / "support" / simulator
         self._each = []
         for number in range(min(PROCESSES, devices)):
             count = devices // PROCESSES + (number < devices % PROCESSES)
             command = [
                 sys.executable, str(script), "--port", str(port), "--first", str(first), "--count", str(count),
-                "--batches", str(arguments.batches), "--interval-s", str(arguments.interval_s),
+                "--batches", str(arguments.batches), "--interval-s", str(arguments.interval_s), "--rows", str(rows),
                 "--connect-s", str(arguments.connect_s), "--drain-s", str(arguments.drain_s),
             ]  # fmt: skip
             first += count

@@ -34,17 +34,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.mqtt_broker import text
-from benchmarks.small_devices import (
-    TIMEOUT_S,
-    Case,
-    Message,
-    agent_messages,
-    count_landed,
-    create_broker,
-    has_each_reading_once,
-    publish,
-)
+from benchmarks.support.bursts import TIMEOUT_S, Case, Message, agent_messages, has_each_reading_once, publish
 from benchmarks.support.measure import Meter, median, row
+from benchmarks.support.pipeline import create_broker
+from benchmarks.support.stored_rows import count_landed
 from edgewater.limits import SHARDS
 from edgewater.protocol.acknowledgements import SpooledEpoch, encode, make_hello
 from edgewater.protocol.topics import hello_topic, report_topic

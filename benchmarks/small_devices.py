@@ -1,12 +1,13 @@
 """Compare Edgewater with Telegraf on bursts of MQTT messages, from single readings to batches of 1,000.
 
-    python benchmarks/small_devices.py [--cases agents-1000 json-1] [--runs 3] [--telegraf PATH]
+    python benchmarks/small_devices.py [--cases agents-1000 tasmota] [--runs 3] [--telegraf PATH] [--release 1c86a67c]
     python benchmarks/small_devices.py --cases agents-10 --devices 100000 --readings 2000000 --bridges 2
     python benchmarks/small_devices.py --quick
 
-A case is named after its format and the readings in a message. In the `json` cases both programs get the same JSON. In
-the `agents` cases each gets its own best format: Edgewater the agent's binary columns, and Telegraf line protocol.
-Telegraf is left out if it is not installed. It needs the plugins mqtt_consumer and parquet.
+Most cases are named after their format and the readings in a message. In the `agents` cases each program gets its own
+best format: Edgewater the agent's binary columns, and Telegraf line protocol. In all others both get the same JSON.
+A `thermostat` sends five numbers and two texts, and `tasmota` is a plug that sends nine numbers and a text in a nested
+object. Telegraf is left out if it is not installed. It needs the plugins mqtt_consumer and parquet.
 
 One client publishes ready-made messages for all devices through Mosquitto, or through the embedded broker if Mosquitto
 is missing, and is not counted. The time runs until a reader can have every reading: for Edgewater until a query sees
@@ -21,105 +22,36 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import os
 import shutil
-import signal
-import struct
-import subprocess
 import sys
 import tempfile
 import time
-from array import array
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.dataset as ds
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
-from benchmarks.mqtt_broker import Client, packet, text
+from benchmarks.support.bursts import (
+    NAMES,
+    TIMEOUT_S,
+    Case,
+    Message,
+    agent_messages,
+    has_each_reading_once,
+    json_messages,
+    line_messages,
+    publish,
+)
 from benchmarks.support.measure import Cost, Meter, median, row, usage
-from edgewater.limits import SHARDS
-from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
-from edgewater.protocol.names import new_epoch
-from edgewater.protocol.topics import batch_topic
-from edgewater.protocol.wire import encode_batch, encode_columns
-from tests.support.data.lake_rows import landed_rows
-from tests.support.processes import Product, edgewater
-from tests.support.required import mosquitto_binary
-from tests.support.services.mosquitto import Mosquitto
-from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
+from benchmarks.support.pipeline import THIS_CODE, Pipeline, create_broker, start_broker
+from benchmarks.support.sensors import SENSORS
+from benchmarks.support.stored_rows import count_landed, has_same_rows, read_lake_rows
+from benchmarks.support.telegraf import LINE_PROTOCOL, TELEGRAF, TelegrafConsumer, configure_json
 from tests.support.wait import until
-
-START_MS = 1_790_000_000_000
-TIMEOUT_S = 300.0
-_PUBACK_BYTES = 4
-CONFIG = '[[mappings]]\nname = "bench"\ntopic = "plant/+/state"\ndevice = "{1}"\ntime = "at"\n'
-NAMES = ("temperature", "humidity", "pressure", "power", "battery")
-TELEGRAF = """
-[agent]
-  flush_interval = "100ms"
-  metric_batch_size = 5000
-  metric_buffer_limit = {buffer}
-  omit_hostname = true
-[[outputs.parquet]]
-  directory = "{directory}"
-[[inputs.mqtt_consumer]]
-  servers = ["tcp://127.0.0.1:{port}"]
-  topics = ["plant/+/state"]
-  topic_tag = ""
-  client_id = "edgewater-mapping-telegraf"  # The embedded broker waits only for such an id.
-  persistent_session = true
-  qos = 1
-  max_undelivered_messages = 10000
-"""
-TELEGRAF_FORMATS = {
-    "agents": 'data_format = "influx"',
-    "json": """
-  data_format = "json"
-  json_time_key = "at"
-  json_time_format = "unix_ms"
-  [[inputs.mqtt_consumer.topic_parsing]]
-    topic = "plant/+/state"
-    tags = "_/device/_"
-""",
-}
-TELEGRAF_ENVIRONMENT = {"GOGC": "400"}
-"""Fewer garbage collections make Telegraf faster, and cost it memory."""
-Message = tuple[bytes, bytes]
-"""The topic as MQTT encodes it, and the payload."""
-Point = tuple[int, range]
-"""A time in milliseconds, and the numbers of the readings taken then. Reading n has the value n + 0.5."""
-
-
-@dataclass(frozen=True, slots=True)
-class Case:
-    """A burst. Each message has `times` timestamps, with `names` readings at each."""
-
-    kind: str
-    devices: int
-    readings: int
-    times: int = 1
-    names: int = 1
-    bridges: int = 1
-
-    @property
-    def batch(self) -> int:
-        """The number of readings in a message."""
-        return self.times * self.names
-
-    def plan_messages(self) -> Iterator[tuple[int, int, list[Point]]]:
-        """Yield each message's device, its number among that device's messages, and its content."""
-        for number in range(self.readings // self.batch):
-            turn, device = divmod(number, self.devices)
-            firsts = enumerate(range(number * self.batch, (number + 1) * self.batch, self.names), turn * self.times)
-            yield device, turn, [(START_MS + tick, range(first, first + self.names)) for tick, first in firsts]
-
 
 CASES = {
     "agents-1000": Case("agents", 100, 3_000_000, times=1000),
@@ -130,6 +62,8 @@ CASES = {
     "json-5": Case("json", 1000, 400_000, names=5),
     "json-1": Case("json", 100, 80_000),
     "json-1-many": Case("json", 10_000, 80_000),
+    "thermostat": Case("thermostat", 1000, 420_000, names=len(SENSORS["thermostat"].fields)),
+    "tasmota": Case("tasmota", 1000, 500_000, names=len(SENSORS["tasmota"].fields)),
 }
 
 
@@ -142,148 +76,100 @@ class Run:
     is_right: bool
 
 
-def json_messages(case: Case) -> Iterator[Message]:
-    """Encode a burst as JSON: an object for each time, in an array if a message has several."""
-    for device, _, points in case.plan_messages():
-        items = [
-            f'{{"at":{at_ms},' + ",".join(f'"{name}":{n}.5' for name, n in zip(NAMES, numbers, strict=False)) + "}"
-            for at_ms, numbers in points
-        ]
-        yield text(f"plant/device-{device}/state"), (items[0] if len(items) == 1 else f"[{','.join(items)}]").encode()
+class NumberBurst:
+    """The messages of an `agents` or `json` case, each program's settings for them, and the checks."""
+
+    def __init__(self, case: Case) -> None:
+        self.case = case
+        if case.kind == "json":
+            self.mapping = SENSORS["number"].mapping
+            self.telegraf_input = configure_json(SENSORS["number"])
+        else:
+            self.mapping = None
+            self.telegraf_input = LINE_PROTOCOL
+
+    def encode_messages(self, program: str) -> list[Message]:
+        if self.case.kind == "json":
+            return list(json_messages(self.case))
+        encode = line_messages if program == TELEGRAF else agent_messages
+        return list(encode(self.case))
+
+    def is_in_lake(self, directory: Path) -> bool:
+        with lake.open(directory) as opened:
+            values = opened.query("SELECT value FROM readings").arrow()["value"]
+        return has_each_reading_once(values, self.case.readings)
+
+    def is_in_telegraf(self, telegraf: TelegrafConsumer) -> bool:
+        columns = telegraf.read_table().select(NAMES[: self.case.names]).columns
+        values = pa.chunked_array([chunk for column in columns for chunk in column.chunks], pa.float64())
+        return has_each_reading_once(values, self.case.readings)
 
 
-def line_messages(case: Case) -> Iterator[Message]:
-    """Encode a burst in InfluxDB's line protocol, with a line for each time."""
-    for device, _, points in case.plan_messages():
-        lines = [
-            f"r,device=device-{device} "
-            + ",".join(f"{name}={n}.5" for name, n in zip(NAMES, numbers, strict=False))
-            + f" {at_ms}000000"
-            for at_ms, numbers in points
-        ]
-        yield text(f"plant/device-{device}/state"), "\n".join(lines).encode()
+class SensorBurst:
+    """Like NumberBurst, for the JSON of a sensor. Its values repeat, so the checks compare whole rows."""
+
+    def __init__(self, case: Case) -> None:
+        self.case = case
+        self._sensor = SENSORS[case.kind]
+        self.mapping = self._sensor.mapping
+        self.telegraf_input = configure_json(self._sensor)
+
+        self._numbers = range(case.readings // case.batch)
+        self._expected = self._sensor.build_expected_rows(self._numbers, case.devices)
+
+    def encode_messages(self, _program: str) -> list[Message]:
+        return list(self._sensor.encode_messages(self._numbers, self.case.devices))
+
+    def is_in_lake(self, directory: Path) -> bool:
+        return has_same_rows(read_lake_rows(directory), self._expected)
+
+    def is_in_telegraf(self, telegraf: TelegrafConsumer) -> bool:
+        return has_same_rows(telegraf.read_rows(self._sensor.fields), self._expected)
 
 
-def agent_messages(case: Case) -> Iterator[Message]:
-    """Encode a burst as the batches that agents send."""
-    epoch = new_epoch(time.time_ns() // 1000, 1, 0)
-    for device, turn, points in case.plan_messages():
-        columns = [
-            timestamp_column("ts", array("q", [at_ms * 1000 for at_ms, numbers in points for _ in numbers])),
-            dictionary_column("name", array("B", [*range(case.names)] * case.times), NAMES[: case.names]),
-            float_column("value", array("d", [n + 0.5 for _, numbers in points for n in numbers])),
-        ]
-        name = f"device-{device}"
-        body = encode_columns(columns)
-        batch = encode_batch(body, device=name, epoch=epoch, seq=turn + 1, rows=case.batch, stream="readings")
-        yield text(batch_topic(name)), batch
+Burst = NumberBurst | SensorBurst
 
 
-def has_each_reading_once(values: pa.ChunkedArray, readings: int) -> bool:
-    """Return True if `values` are those of the readings 0 to `readings` - 1, in any order."""
-    expected = pc.add(pa.array(range(readings), pa.int64()), 0.5)
-    return bool(values.combine_chunks().sort().equals(expected))
-
-
-def publish(port: int, messages: Sequence[Message], window: int) -> None:
-    """Publish with QoS 1, `window` at once, in few writes and reads so that the sender takes little CPU."""
-    with Client(port, "bench").socket as connection:
-        connection.settimeout(TIMEOUT_S)
-        for first in range(0, len(messages), window):
-            some = list(enumerate(messages[first : first + window], start=1))
-            connection.sendall(b"".join(packet(0x32, topic + struct.pack("!H", n) + body) for n, (topic, body) in some))
-            left = _PUBACK_BYTES * len(some)
-            while left:
-                time.sleep(0.002)
-                if not (read := connection.recv(left)):
-                    raise ConnectionError("the broker has closed the connection")
-                left -= len(read)
-
-
-def run_edgewater(case: Case, window: int) -> Run:
+def run_edgewater(burst: Burst, messages: Sequence[Message], window: int, version: str) -> Run:
     """Send the burst through a mapping or a bridge, the embedded log and a worker into the lake."""
-    messages = list((json_messages if case.kind == "json" else agent_messages)(case))
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name:
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, contextlib.ExitStack() as cleanup:
         folder = Path(name)
-        run_dir = folder / "run"
-        place = folder / "lake"
-        config = folder / "edgewater.toml"
-        with create_broker(folder) as mqtt, EmbeddedLog(folder / "log", run_dir) as log:
-            config.write_text(CONFIG)
-            part = ["mapping", "run", "--config", str(config)] if case.kind == "json" else ["bridge", "run"]
-            servers = ["--bootstrap-servers", log.bootstrap_servers, "--run-dir", run_dir]
-            names = [f"bridge-{n}" for n in range(case.bridges)] if case.bridges > 1 else [part[0]]
-            command = [*part, "--mqtt", mqtt.url, *servers]
-            firsts = {
-                name: Product(run_dir, name, edgewater(*command, "--name", name), end_timeout_s=60) for name in names
-            }
-            worker = Product(run_dir, "worker", edgewater("worker", "run", "--lake", place, *servers), end_timeout_s=60)
-            with contextlib.ExitStack() as running:
-                for product in (*firsts.values(), worker):
-                    running.enter_context(product)
-                until(lambda: are_ready([first.status() or {} for first in firsts.values()]), 60, f"{part[0]} ready")
-                until(lambda: (worker.status() or {}).get("partitions"), 60, "the worker's partitions")
-                pids = {name: first.pid for name, first in firsts.items()}
-                pids = {"broker": mqtt.pid, **pids, "log": log.pid, "worker": worker.pid}
-                meter = Meter(pids)
-                began_s = time.monotonic()
-                publish(mqtt.port, messages, window)
-                until(lambda: count_landed(place) >= case.readings, TIMEOUT_S, "all readings in the lake", poll_s=0.1)
-                seconds = time.monotonic() - began_s
-                costs = meter.stop()
-            with lake.open(place) as here:
-                values = here.query("SELECT value FROM readings").arrow()["value"]
-    return Run(seconds, costs, has_each_reading_once(values, case.readings))
+        broker = create_broker(folder)
+        broker_pid = start_broker(broker, version, cleanup)
+        pipeline = Pipeline(folder, version, broker.url, cleanup, mapping=burst.mapping, bridges=burst.case.bridges)
+
+        meter = Meter({"broker": broker_pid, **pipeline.pids})
+        began_s = time.monotonic()
+        publish(broker.port, messages, window)
+        until(lambda: count_landed(pipeline.lake) >= burst.case.readings, TIMEOUT_S, "all readings", poll_s=0.1)
+        seconds = time.monotonic() - began_s
+        costs = meter.stop()
+
+        cleanup.close()
+        return Run(seconds, costs, burst.is_in_lake(pipeline.lake))
 
 
-def are_ready(statuses: Sequence[Mapping[str, Any]]) -> bool:
-    """Return True if all services are ready, and several bridges have divided the shards among them."""
-    shards = [status.get("shards", 0) for status in statuses]
-    is_divided = len(statuses) == 1 or (all(shards) and sum(shards) == SHARDS)
-    return is_divided and all(status.get("ready") for status in statuses)
-
-
-def count_landed(place: Path) -> int:
-    """Return the number of readings that a query sees."""
-    return landed_rows(place) if (place / "lake.json").exists() else 0
-
-
-def create_broker(folder: Path) -> EmbeddedMqtt | Mosquitto:
-    """Return a broker that is not started yet."""
-    if mosquitto_binary():
-        return Mosquitto(folder / "mosquitto", in_flight_max=10_000, queue_messages_max=2_000_000)
-    return EmbeddedMqtt(folder / "run")
-
-
-def run_telegraf(case: Case, window: int, program: str) -> Run:
+def run_telegraf(burst: Burst, messages: Sequence[Message], window: int, program: str) -> Run:
     """Send the burst into Telegraf's Parquet file, which can be read only after Telegraf has ended."""
-    messages = list((json_messages if case.kind == "json" else line_messages)(case))
-    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, create_broker(Path(name)) as mqtt:
-        files, config, log = (Path(name) / file for file in ("files", "telegraf.conf", "telegraf.log"))
+    with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as name, contextlib.ExitStack() as cleanup:
+        folder = Path(name)
+        broker = cleanup.enter_context(create_broker(folder))
         # Telegraf drops metrics when its buffer is full, so the buffer holds all that can be in flight.
-        settings = TELEGRAF.format(port=mqtt.port, directory=files, buffer=min(case.readings, 20_000 * case.times))
-        config.write_text(settings + TELEGRAF_FORMATS[case.kind])
-        command = [program, "--config", str(config)]
-        environment = os.environ | TELEGRAF_ENVIRONMENT
-        with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
-            try:
-                until(lambda: "Connected" in log.read_text() or process.poll() is not None, 60, "Telegraf to connect")
-                if process.poll() is not None:
-                    raise SystemExit(f"Telegraf did not start:\n{log.read_text()}")
-                time.sleep(1)  # It subscribes after connecting, and does not log that.
-                meter = Meter({"broker": mqtt.pid, "telegraf": process.pid})
-                began_s = time.monotonic()
-                publish(mqtt.port, messages, window)
-                ended_s = wait_until_idle(lambda: usage(process.pid).cpu_s)
-                costs = meter.stop()
-                closing_s = time.monotonic()
-            finally:
-                process.send_signal(signal.SIGTERM)
-                process.wait(TIMEOUT_S)
-            seconds = ended_s - began_s + time.monotonic() - closing_s
-        columns = ds.dataset(files).to_table([*NAMES[: case.names]]).columns
-    values = pa.chunked_array([chunk for column in columns for chunk in column.chunks], pa.float64())
-    return Run(seconds, costs, has_each_reading_once(values, case.readings))
+        buffer_metrics = min(burst.case.readings, 20_000 * burst.case.times)
+        telegraf = TelegrafConsumer(
+            program, folder, broker.port, burst.telegraf_input, cleanup, buffer_metrics=buffer_metrics
+        )
+
+        meter = Meter({"broker": broker.pid, "telegraf": telegraf.pid})
+        began_s = time.monotonic()
+        publish(broker.port, messages, window)
+        ended_s = wait_until_idle(lambda: usage(telegraf.pid).cpu_s)
+        costs = meter.stop()
+
+        closing_s = time.monotonic()
+        telegraf.stop()
+        seconds = ended_s - began_s + time.monotonic() - closing_s
+        return Run(seconds, costs, burst.is_in_telegraf(telegraf))
 
 
 def wait_until_idle(cpu_s: Callable[[], float]) -> float:
@@ -298,11 +184,29 @@ def wait_until_idle(cpu_s: Callable[[], float]) -> float:
     return worked_s
 
 
+def measure(case: Case, arguments: argparse.Namespace) -> dict[str, list[Run]]:
+    """Let the programs take turns, and return the runs of each."""
+    burst = SensorBurst(case) if case.kind in SENSORS else NumberBurst(case)
+    versions = [THIS_CODE, arguments.release] if arguments.release else [THIS_CODE]
+    messages = burst.encode_messages(THIS_CODE)
+    telegraf_messages = burst.encode_messages(TELEGRAF) if arguments.telegraf else []
+
+    runs: dict[str, list[Run]] = {}
+    for _ in range(arguments.runs):
+        for version in versions:
+            runs.setdefault(version, []).append(run_edgewater(burst, messages, arguments.window, version))
+        if arguments.telegraf:
+            run = run_telegraf(burst, telegraf_messages, arguments.window, arguments.telegraf)
+            runs.setdefault(TELEGRAF, []).append(run)
+        versions.reverse()
+    return runs
+
+
 def format_row(name: str, case: Case, program: str, runs: Mapping[str, Sequence[Run]]) -> str:
-    """Return one program's medians in one case. `runs` has the runs of both programs."""
+    """Return one program's medians in one case. `runs` has the runs of all programs."""
     own = runs[program]
     rates = [case.readings / run.seconds for run in own]
-    ratio = median(run.seconds for run in runs.get("Telegraf", ())) / median(run.seconds for run in own)
+    ratio = median(run.seconds for run in runs.get(TELEGRAF, ())) / median(run.seconds for run in own)
     parts = {part: median(run.costs[part].cpu_s for run in own) / case.readings * 1e6 for part in own[0].costs}
     peak_mb = median(sum(cost.peak_mb for part, cost in run.costs.items() if part != "broker") for run in own)
     peaks = ", ".join(f"{part} {median(run.costs[part].peak_mb for run in own):.0f}" for part in parts)
@@ -321,13 +225,12 @@ def main() -> int:
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--window", type=int, default=1000)
     parser.add_argument("--telegraf", default=shutil.which("telegraf"), metavar="PATH", help="default: from PATH")
+    parser.add_argument("--release", metavar="COMMIT", help="also run the services of this release")
     parser.add_argument("--quick", action="store_true", help="a second's worth, to see that it works")
+    if parser.parse_args().quick:
+        parser.set_defaults(cases=["agents-5", "json-5", "tasmota"], devices=50, readings=500, runs=1)
     arguments = parser.parse_args()
-    if arguments.quick:
-        arguments.cases = ["agents-5", "json-5"]
-        arguments.devices = 50
-        arguments.readings = 500
-        arguments.runs = 1
+
     costs = "CPU us each", "of which", "peak MB", "of which"
     print(row("case", "devices", "program", "readings/s", "range", "/ Telegraf", *costs))
     print(row(*["---"] * 10))
@@ -338,11 +241,7 @@ def main() -> int:
         case = replace(case, devices=arguments.devices or case.devices, readings=readings)
         if case.kind == "agents":
             case = replace(case, bridges=arguments.bridges)
-        runs: dict[str, list[Run]] = {}
-        for _ in range(arguments.runs):
-            runs.setdefault("Edgewater", []).append(run_edgewater(case, arguments.window))
-            if arguments.telegraf:
-                runs.setdefault("Telegraf", []).append(run_telegraf(case, arguments.window, arguments.telegraf))
+        runs = measure(case, arguments)
         for program, own in runs.items():
             print(format_row(name, case, program, runs), flush=True)
             if not all(run.is_right for run in own):

@@ -5,7 +5,7 @@
 devices.py controls the process through standard input and output. The process reports when every hello is answered,
 waits for `go`, reports when all batches are acknowledged, waits for another line and prints its results.
 
-Each device creates a batch of ROWS rows per interval, starting at a random offset, and resends it until it is
+Each device creates a batch of `--rows` rows per interval, starting at a random offset, and resends it until it is
 acknowledged. It repeats its hello after STALL_S without progress and reconnects if the connection drops. At most
 HANDSHAKES connections are opened at once. The process waits up to `--drain-s` after the last batch.
 """
@@ -35,15 +35,15 @@ from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
 from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
 
-__all__ = ["ROWS", "Device", "device_name", "value_of"]
+__all__ = ["NAMES", "ROWS", "Connection", "Device", "device_name", "main", "packet", "text", "value_of"]
 
 ROWS = 10
 STALL_S = 5.0
 HANDSHAKES = 200
 WINDOW = 20
 _KEEPALIVE_S = 60
-_NAMES = ("temperature", "pressure", "level", "flow", "current")
-_CODES = array("B", (number % len(_NAMES) for number in range(ROWS)))
+NAMES = ("temperature", "pressure", "level", "flow", "current")
+"""The readings that a device takes at one time."""
 
 
 def device_name(number: int) -> str:
@@ -59,8 +59,9 @@ def value_of(number: int, seq: int, row: int) -> float:
 class Device:
     """What a device knows; pure. Times are seconds of any one clock."""
 
-    def __init__(self, number: int, epoch: int) -> None:
+    def __init__(self, number: int, epoch: int, rows: int = ROWS) -> None:
         self.number = number
+        self.rows = rows
         self.name = device_name(number)
         self.epoch = epoch
         self.made = 0
@@ -81,18 +82,20 @@ class Device:
     def make(self, now_s: float, time_us: int) -> None:
         """One more batch."""
         self.made += 1
-        seq = self.made
-        columns = [
-            timestamp_column("ts", array("q", range(time_us, time_us + ROWS))),
-            dictionary_column("name", _CODES, _NAMES),
-            float_column("value", array("d", (value_of(self.number, seq, row) for row in range(ROWS)))),
-        ]
-        message = encode_batch(
-            encode_columns(columns), device=self.name, epoch=self.epoch, seq=seq, rows=ROWS, stream="readings"
-        )
         if not self._held:
             self._moved_at_s = now_s
-        self._held[seq] = (message, now_s)
+        self._held[self.made] = (self.encode_message(self.made, time_us), now_s)
+
+    def encode_message(self, seq: int, time_us: int) -> bytes:
+        """Return the payload of a batch."""
+        rows = range(self.rows)
+        columns = [
+            timestamp_column("ts", array("q", (time_us + row // len(NAMES) for row in rows))),
+            dictionary_column("name", array("B", (row % len(NAMES) for row in rows)), NAMES),
+            float_column("value", array("d", (value_of(self.number, seq, row) for row in rows))),
+        ]
+        body = encode_columns(columns)
+        return encode_batch(body, device=self.name, epoch=self.epoch, seq=seq, rows=self.rows, stream="readings")
 
     def hello(self, now_s: float, nonce: bytes | None = None) -> bytes:
         """The hello of a new connection (with its nonce), or again; nothing is sent until it is answered."""
@@ -121,15 +124,19 @@ class Device:
         acknowledged = dict(found.acknowledgements).get(self.epoch)
         if found.nonce != self.nonce or acknowledged is None:
             return
+        self.trim(acknowledged, now_s)
+        if not self.welcome:
+            self.welcome = True
+            self._sent = self.trimmed
+
+    def trim(self, acknowledged: int, now_s: float) -> None:
+        """Drop the batches up to this seq, and record their latencies."""
         if acknowledged > self.made:
             raise AssertionError(f"{self.name} is told watermark {acknowledged} and has made {self.made}")
         for seq in range(self.trimmed + 1, acknowledged + 1):
             self.latencies_s.append(now_s - self._held.pop(seq)[1])
             self._moved_at_s = now_s
         self.trimmed = max(self.trimmed, acknowledged)
-        if not self.welcome:
-            self.welcome = True
-            self._sent = self.trimmed
 
     def stalled(self, now_s: float) -> bool:
         """Whether it is time to say hello again."""
@@ -186,22 +193,26 @@ class Connection(asyncio.Protocol):
         self._packets.add(data)
         try:
             while (found := self._packets.next_packet()) is not None:
-                if isinstance(found, Publish):
-                    self._write(b"\x40\x02" + struct.pack("!H", found.packet_id) if found.qos else b"")
-                    self.device.answer(found.payload, time.monotonic())
-                    if self.device.welcome and not self.answered.done():
-                        self.answered.set_result(None)
-                    self.send()
-                elif found[0] == 0x20 and found[3] == 0:
-                    self._write(packet(0x82, b"\x00\x01" + text(ack_topic(self.device.name)) + b"\x01"))
-                elif found[0] == 0x90 and found[-1] == 1:
-                    self._subscribed = True
-                    self._publish(self._hello_topic, self.device.hello(time.monotonic(), secrets.token_bytes(8)))
-                elif found[0] not in (0x40, 0xD0):
-                    raise DecodeError(f"packet {found[:8]!r}")
+                self.on_packet(found)
         except DecodeError as error:
             print(f"{self.device.name}: {error}", file=sys.stderr)
             self.close()
+
+    def on_packet(self, received: Publish | bytes) -> None:
+        """Take the next step of the protocol. Raise DecodeError if the packet is unexpected."""
+        if isinstance(received, Publish):
+            self._write(b"\x40\x02" + struct.pack("!H", received.packet_id) if received.qos else b"")
+            self.device.answer(received.payload, time.monotonic())
+            if self.device.welcome and not self.answered.done():
+                self.answered.set_result(None)
+            self.send()
+        elif received[0] == 0x20 and received[3] == 0:
+            self._write(packet(0x82, b"\x00\x01" + text(ack_topic(self.device.name)) + b"\x01"))
+        elif received[0] == 0x90 and received[-1] == 1:
+            self._subscribed = True
+            self._publish(self._hello_topic, self.device.hello(time.monotonic(), secrets.token_bytes(8)))
+        elif received[0] not in (0x40, 0xD0):
+            raise DecodeError(f"packet {received[:8]!r}")
 
     def send(self) -> None:
         """What the device has to send."""
@@ -240,7 +251,10 @@ async def _until(true: Callable[[], bool], timeout_s: float) -> None:
 class Fleet:
     """All devices of this process."""
 
-    def __init__(self, host: str, port: int, devices: list[Device], random_: random.Random) -> None:
+    def __init__(
+        self, host: str, port: int, devices: list[Device], random_: random.Random, connection_type: type[Connection]
+    ) -> None:
+        self._connection_type = connection_type
         self._address = (host, port)
         self._devices = devices
         self._random = random_
@@ -256,7 +270,7 @@ class Fleet:
             async with self._handshakes:
                 try:
                     _, made = await asyncio.wait_for(
-                        loop.create_connection(lambda: Connection(device), *self._address), 10
+                        loop.create_connection(lambda: self._connection_type(device), *self._address), 10
                     )
                 except (OSError, TimeoutError):
                     self.refused += 1
@@ -278,10 +292,10 @@ class Fleet:
                 connection.tick(now_s)
 
     async def _make(self, device: Device, batches: int, interval_s: float) -> None:
-        await asyncio.sleep(self._random.uniform(0, interval_s))
+        first_s = time.monotonic() + self._random.uniform(0, interval_s)
         for number in range(batches):
-            if number:
-                await asyncio.sleep(interval_s)
+            # The times are fixed in advance, so that a late batch does not lower the rate.
+            await asyncio.sleep(first_s + number * interval_s - time.monotonic())
             device.make(time.monotonic(), time.time_ns() // 1000)
             self._connections[device.number].send()
 
@@ -315,7 +329,7 @@ class Fleet:
         }
 
 
-def main() -> int:
+def main(device_type: type[Device] = Device, connection_type: type[Connection] = Connection) -> int:
     """Parse the command line and live so many devices."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--host", default="127.0.0.1")
@@ -323,6 +337,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--count", type=int, default=1000)
     parser.add_argument("--batches", type=int, default=3)
+    parser.add_argument("--rows", type=int, default=ROWS, help="in each batch")
     parser.add_argument("--interval-s", type=float, default=10.0)
     parser.add_argument("--connect-s", type=float, default=60.0, help="time for all to be answered")
     parser.add_argument("--drain-s", type=float, default=30.0, help="time for all batches to be covered")
@@ -332,10 +347,11 @@ def main() -> int:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     time_us = time.time_ns() // 1000
     numbers = range(arguments.first, arguments.first + arguments.count)
-    devices = [Device(number, new_epoch(time_us, secrets.randbits(32), 0)) for number in numbers]
+    devices = [device_type(number, new_epoch(time_us, secrets.randbits(32), 0), arguments.rows) for number in numbers]
 
     async def live() -> dict[str, object]:
-        fleet = Fleet(arguments.host, arguments.port, devices, random.Random(arguments.seed + arguments.first))
+        random_ = random.Random(arguments.seed + arguments.first)
+        fleet = Fleet(arguments.host, arguments.port, devices, random_, connection_type)
         return await fleet.run(arguments.batches, arguments.interval_s, arguments.connect_s, arguments.drain_s)
 
     print(json.dumps(asyncio.run(live())), flush=True)

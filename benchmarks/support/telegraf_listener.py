@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.small_devices import TELEGRAF_ENVIRONMENT
 from tests.support.ports import free_port
 from tests.support.wait import until
+
+from .telegraf import start_telegraf
 
 __all__ = ["TelegrafListener"]
 
@@ -37,20 +36,8 @@ class TelegrafListener:
     def __init__(self, program: str, folder: Path, token: str, buffer_lines: int, cleanup: ExitStack) -> None:
         self.port = free_port()
         self._output = folder / "telegraf.out"
-        config = folder / "telegraf.conf"
-        config.write_text(CONFIG.format(port=self.port, token=token, buffer_lines=buffer_lines, output=self._output))
-
-        log = folder / "telegraf.log"
-        with log.open("w") as errors:
-            command = [program, "--config", str(config)]
-            process = subprocess.Popen(command, stderr=errors, env=os.environ | TELEGRAF_ENVIRONMENT)
-        cleanup.enter_context(process)
-        cleanup.callback(process.terminate)
-        self.pid = process.pid
-
-        until(lambda: "Started HTTP listener" in log.read_text() or process.poll() is not None, TIMEOUT_S, "Telegraf")
-        if process.poll() is not None:
-            raise SystemExit(f"Telegraf did not start:\n{log.read_text()}")
+        config = CONFIG.format(port=self.port, token=token, buffer_lines=buffer_lines, output=self._output)
+        self.pid = start_telegraf(program, folder, config, "Started HTTP listener", cleanup).pid
         self._reader = cleanup.enter_context(self._output.open("rb"))
         self._lines = 0
 

@@ -22,7 +22,7 @@ BENCHMARKS = [
     ("import_history.py", [], "each reading is stored once"),
     ("devices.py", [], "each row of each device once, with its value"),
     ("small_devices.py", [], "each is there once"),
-    ("steady_fleet.py", [], "every batch is acknowledged, and in the log once"),
+    ("steady_fleet.py", ["--idle", "--backlog"], "every message is acknowledged, and each reading is stored once"),
     ("many_bridges.py", [], "each reading is in the lake once"),
     ("stateful_steps.py", [], "each key and each result is there"),
     ("stored_steps.py", [], "each row has its score"),
