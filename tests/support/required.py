@@ -51,8 +51,9 @@ MAY_SKIP = frozenset(
     {"iptables", "loop-disk", "own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"}
 )
 """Prerequisites that may always be missing. Containers often forbid traffic control, namespaces and mounting."""
-SHARED_INPUTS = Path(os.environ.get("EDGEWATER_SHARED") or ROOT.parent / "shared") / "inputs"
-"""Public files and payloads, which are kept outside the repository."""
+_SHARED_FOLDER = os.environ.get("EDGEWATER_SHARED")
+SHARED_INPUTS = Path(_SHARED_FOLDER) / "inputs" if _SHARED_FOLDER else None
+"""Other people's files and payloads, which are kept outside the repository. None unless `EDGEWATER_SHARED` is set."""
 NGINX_STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 NODE_MODULES = ROOT / "node_modules"
 _REASON = "needs {part}: {missing}"
@@ -198,7 +199,11 @@ def _root() -> str:
 
 
 def _shared_inputs() -> str:
-    return "" if SHARED_INPUTS.exists() else f"{SHARED_INPUTS} is missing (name its parent with EDGEWATER_SHARED)"
+    if SHARED_INPUTS is None:
+        return "EDGEWATER_SHARED is not set (see docs/internals/tests.md)"
+    if not SHARED_INPUTS.is_dir():
+        pytest.fail(f"{SHARED_INPUTS} is missing; correct EDGEWATER_SHARED, or unset it", pytrace=False)
+    return ""
 
 
 def _chromium() -> str:

@@ -38,6 +38,19 @@ def test_forbidden_skip_fails_the_run(tmp_path, require, reason, workers, status
     assert ("which EDGEWATER_REQUIRE forbids" in result.stdout) == bool(status)
 
 
+@pytest.mark.parametrize(
+    ("folder", "outcome", "status"), [("", "1 skipped", 0), ("shared", "1 passed", 0), ("misspelled", "1 failed", 1)]
+)
+def test_shared_inputs_are_skipped_only_if_no_folder_is_named(tmp_path, monkeypatch, folder, outcome, status):
+    (tmp_path / "shared" / "inputs").mkdir(parents=True)
+    monkeypatch.setenv("EDGEWATER_SHARED", folder)
+    source = "from tests.support.required import requires\ndef test_inputs(): requires('shared-inputs')"
+
+    result = run_pytest(tmp_path, source, require="all")
+    assert result.returncode == status, result.stdout + result.stderr
+    assert outcome in result.stdout
+
+
 def test_timings_include_the_cpu_time_of_a_child_process(tmp_path):
     child = "import time\\nwhile time.process_time() < 0.3: pass"
     source = f"import subprocess, sys\ndef test_child(): subprocess.run([sys.executable, '-c', '{child}'], check=True)"

@@ -1,4 +1,4 @@
-"""The sample files next to the checkout, compared with their expected readings. Skipped if the files are absent."""
+"""The sample files in `EDGEWATER_SHARED`, compared with their expected readings. Skipped if that is not set."""
 
 import json
 from datetime import datetime
@@ -14,6 +14,9 @@ EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC withou
 
 def samples():
     """Return each file with its expected result."""
+    if SHARED_INPUTS is None:
+        return
+
     for expected in (SHARED_INPUTS / "expected.json", SHARED_INPUTS / "tables" / "expected.json"):
         if expected.exists():
             folder = SHARED_INPUTS / "files" if expected.parent == SHARED_INPUTS else expected.parent

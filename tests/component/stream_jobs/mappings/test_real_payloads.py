@@ -15,7 +15,8 @@ from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
 from tests.support.required import SHARED_INPUTS, requires
 
-EXPECTED = json.loads((SHARED_INPUTS / "expected.json").read_text("utf-8")) if SHARED_INPUTS.exists() else {}
+HAS_INPUTS = SHARED_INPUTS is not None and SHARED_INPUTS.is_dir()
+EXPECTED = json.loads((SHARED_INPUTS / "expected.json").read_text("utf-8")) if HAS_INPUTS else {}
 RECEIVED_US = 1_790_000_000_000_000
 
 
