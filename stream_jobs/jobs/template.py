@@ -23,7 +23,7 @@ job = Job("{name}")
 
 # A view: the query is evaluated on every read, over all rows that have arrived, including late ones.
 job.sql("{table}_means", """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
     FROM readings GROUP BY ALL
 """)
 
@@ -52,7 +52,7 @@ job = Job("{name}")
 
 # These are views: each query is evaluated on every read, over all rows that have arrived, including late ones.
 job.sql("{table}_means", """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
     FROM readings GROUP BY ALL
 """)
 

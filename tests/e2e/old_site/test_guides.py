@@ -52,7 +52,7 @@ def test_view_of_the_readme_has_the_means_of_the_rows_that_are_kept(site):
     quarter = timedelta(minutes=15)
     groups = summarize(site.truth.numbers(start=since), lambda row: (row.device, row.name, round_down(row.ts, quarter)))
 
-    rows = site.query(f"{find_query('README.md', 'heat_means')} WHERE start >= ? ORDER BY ALL", [since])
+    rows = site.query(f"{find_query('README.md', 'heat_means')} WHERE ts >= ? ORDER BY ALL", [since])
     assert rows == sorted((*key, summary.sum / summary.count) for key, summary in groups.items())
 
 

@@ -156,7 +156,7 @@ from edgewater import Job
 job = Job("heat")
 
 MEANS = """
-    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean
+    SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS ts, avg(value) AS mean
     FROM readings GROUP BY ALL
 """
 job.sql("heat_means", MEANS)
