@@ -7,11 +7,19 @@ format's limit, because an item has at most ITEM_BYTES_MAX.
 from __future__ import annotations
 
 import itertools
+import struct
 from array import array
 from typing import Any
 
 from edgewater import limits
-from edgewater.protocol.columns import Column, build_column, dictionary_column, float_column, timestamp_column
+from edgewater.protocol.columns import (
+    Column,
+    build_column,
+    choose_code_type,
+    dictionary_column,
+    float_column,
+    timestamp_column,
+)
 from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.streams import DEVICE, READINGS
 from edgewater.protocol.wire import encode_columns
@@ -39,10 +47,10 @@ class BatchColumns:
         self._devices: dict[str, int] = {}
         self._device_codes: list[int] = []
         self._device_bytes = 0
-        self._times = array("q")
+        self._times: list[int] = []
         self._names: dict[str, int] = {}
         self._codes: list[int] = []
-        self._values = array("d")
+        self._values: list[float] = []
         self._texts: dict[str, int] = {}
         self._text_codes: list[int] = []
         self._rows: list[tuple[Any, ...]] = []
@@ -121,19 +129,19 @@ class BatchColumns:
             device_codes = [*map(self._devices.__getitem__, devices)]
 
         self._device_codes += _interleave([device_codes] * width)
-        self._times.fromlist(_interleave([items.times_us[part]] * width))
+        self._times += _interleave([items.times_us[part]] * width)
         self._codes += [self._names.setdefault(name, len(self._names)) for name in items.readings] * len(devices)
-        self._values.fromlist(_interleave([column[part] for column in items.readings.values()]))
+        self._values += _interleave([column[part] for column in items.readings.values()])
         return len(self) >= rows_max or self.bytes + self._device_bytes >= _FULL_BYTES
 
     def encode_body(self) -> bytes:
-        columns: list[Column] = [timestamp_column("ts", self._times)]
+        columns: list[Column] = [timestamp_column("ts", _to_array("q", self._times))]
         if self.stream in (READINGS, READINGS_TEXT):
-            columns.append(dictionary_column("name", self._codes, tuple(self._names)))
+            columns.append(_build_dictionary("name", self._codes, self._names))
         if self.stream == READINGS:
-            columns.append(float_column("value", self._values))
+            columns.append(float_column("value", _to_array("d", self._values)))
         elif self.stream == READINGS_TEXT:
-            columns.append(dictionary_column("value", self._text_codes, tuple(self._texts)))
+            columns.append(_build_dictionary("value", self._text_codes, self._texts))
         else:
             rules = self._mapping.rules[0].columns
             for rule, values in zip(rules, zip(*self._rows, strict=True), strict=True):
@@ -143,8 +151,18 @@ class BatchColumns:
                 columns.append(build_column(name_sibling(rules, index, sibling_type), sibling_type, cells))
 
         if self.shared:
-            columns.append(dictionary_column(DEVICE, self._device_codes, tuple(self._devices)))
+            columns.append(_build_dictionary(DEVICE, self._device_codes, self._devices))
         return encode_columns(columns)
+
+
+def _to_array(typecode: str, values: list[Any]) -> array[Any]:
+    # `array` converts a number several times slower than `struct` does, whether it is appended or comes in a list.
+    return array(typecode, struct.pack(f"{len(values)}{typecode}", *values))
+
+
+def _build_dictionary(name: str, codes: list[int], entries: dict[str, int]) -> Column:
+    """Build a dictionary column from an array, which spares it the search for nulls."""
+    return dictionary_column(name, _to_array(choose_code_type(len(entries)), codes), tuple(entries))
 
 
 def _interleave(columns: list[list[Any]]) -> list[Any]:
