@@ -45,6 +45,7 @@ BENCHMARKS = [
     ("counter_panels.py", [], "each total is what its meter has used"),
     ("remote_lake.py", [], "each result equals the local lake's"),
     ("small_queries.py", [], "each result equals the release's"),
+    ("latest.py", [], "each result equals the release's"),
     ("series_macros.py", [], "each pair has the same result"),
     ("wide_names.py", [], "each result equals PIVOT's"),
     ("postgres_port.py", [], "both servers gave the same answers"),
