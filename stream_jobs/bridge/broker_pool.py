@@ -12,18 +12,17 @@ turns at being read first.
 from __future__ import annotations
 
 import select
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from edgewater.status.ingest import BrokerEntry
 from stream_jobs.mqtt_client.broker_log import BrokerLog
-from stream_jobs.mqtt_client.connection import Receiver
 from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
 
-from .pinging_connection import PingingConnection
+from .pinging_connection import PingingConnection, ReadReceiver
 
 __all__ = ["BrokerPool", "MqttConnectionFactory"]
 
-MqttConnectionFactory = Callable[[str, Receiver, BrokerLog], PingingConnection]
+MqttConnectionFactory = Callable[[str, ReadReceiver, BrokerLog], PingingConnection]
 """Takes (url, receiver, log) and returns a connection, which connects when its `tick()` is called."""
 
 
@@ -31,7 +30,7 @@ class BrokerPool:
     """The connections to all brokers, behind the interface of a single connection."""
 
     def __init__(
-        self, urls: list[str], receiver: Receiver, connect: MqttConnectionFactory, connection_filters_max: int = 0
+        self, urls: list[str], receiver: ReadReceiver, connect: MqttConnectionFactory, connection_filters_max: int = 0
     ) -> None:
         self._receiver = receiver
         self._shard_ranges = split_shards(connection_filters_max)
@@ -46,12 +45,12 @@ class BrokerPool:
             self._connections += self._brokers[-1]
         self._first = 0
         self.source = 0
-        """The index of the connection that delivered the message which the receiver is handling."""
+        """The index of the connection that delivered the messages which the receiver is handling."""
 
-    def _make_receiver(self, source: int) -> Receiver:
-        def receive(topic: str, payload: bytes) -> bool:
+    def _make_receiver(self, source: int) -> ReadReceiver:
+        def receive(messages: Iterable[tuple[str, bytes]]) -> bool:
             self.source = source
-            return self._receiver(topic, payload)
+            return self._receiver(messages)
 
         return receive
 

@@ -100,4 +100,5 @@ class HelloQueue:
             header.seq_last,
             header.epoch,
         )
-        self._bridge_log.append_message(partition, lost.message, lost.ticket)
+        self._bridge_log.queue_message(partition, lost.message, lost.ticket)
+        self._bridge_log.start_runs()

@@ -10,7 +10,7 @@ fails.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 
 from edgewater import limits
@@ -61,7 +61,7 @@ def parse_device_topic(topic: str) -> tuple[str, str, int]:
 
 
 class BridgeMessageHandler:
-    """Dispatches each message that is passed to `receive()` by its kind."""
+    """Dispatches the messages that are passed to `receive()` by their kind."""
 
     def __init__(
         self,
@@ -90,41 +90,57 @@ class BridgeMessageHandler:
         self._dead_letter_rate = TokenBucket()
         self._quotas = DeadLetterQuotas()
 
-    def receive(self, topic: str, payload: bytes) -> bool:
-        """Handle one message, and return whether there is capacity for more."""
-        self._counters.received += 1
-        if self._window.overfull:
-            self._counters.refused += 1
-            return False
-        try:
-            kind, device, shard = parse_device_topic(topic)
-            if kind == "report":
-                self._handle_report(device, payload)
-            elif shard not in self._shards():
-                pass  # The message was in transit when the shard was reassigned.
-            elif kind == "hello":
-                self._handle_hello(device, decode_hello(payload))
-            else:
-                self._handle_batch(device, shard, payload)
-        except DecodeError as error:
-            self._append_dead_letter(topic, payload, str(error))
-        return self._window.has_capacity
+    def receive(self, messages: Iterable[tuple[str, bytes]]) -> bool:
+        """Handle the (topic, payload) pairs of one read, and return whether there is capacity for more.
 
-    def _handle_report(self, device: str, payload: bytes) -> None:
+        The message that fills the in-flight window is the last one taken from `messages`. Those that are to be appended
+        become one run for each partition.
+        """
+        window = self._window
+        is_overfull = window.overfull
+        shards = self._shards()
+        time_us = self._clock.time_us()
+        try:
+            for topic, payload in messages:
+                self._counters.received += 1
+                if is_overfull:
+                    self._counters.refused += 1
+                    break
+
+                try:
+                    kind, device, shard = parse_device_topic(topic)
+                    if kind == "report":
+                        self._handle_report(device, payload, time_us)
+                    elif shard not in shards:
+                        pass  # The message was in transit when the shard was reassigned.
+                    elif kind == "hello":
+                        self._handle_hello(device, decode_hello(payload), time_us)
+                    else:
+                        self._handle_batch(device, shard, payload, time_us)
+                except DecodeError as error:
+                    self._append_dead_letter(topic, payload, str(error))
+                if not window.has_capacity:
+                    break
+        finally:
+            # The queued messages count as in flight, so they must be appended even if the connection has just failed.
+            self._bridge_log.start_runs()
+        return window.has_capacity
+
+    def _handle_report(self, device: str, payload: bytes, time_us: int) -> None:
         """Record a health report. An undecodable one, as from a newer agent, is only counted, since it has no rows."""
         try:
-            self._devices.record_report(device, self._clock.time_us(), decode_report(payload))
+            self._devices.record_report(device, time_us, decode_report(payload))
         except DecodeError as error:
             self._counters.reports_refused += 1
-            self._devices.record_message(device, self._clock.time_us())
+            self._devices.record_message(device, time_us)
             _log.debug("device %s: %s", device, error)
         else:
             self._counters.reports += 1
 
-    def _handle_hello(self, device: str, hello: Hello) -> None:
+    def _handle_hello(self, device: str, hello: Hello, time_us: int) -> None:
         self._counters.hellos += 1
         if not hello.nonce.startswith(VISITOR_NONCE_PREFIX):
-            self._devices.record_message(device, self._clock.time_us())
+            self._devices.record_message(device, time_us)
 
         evicted_another = self._acknowledgements.record_hello(device, hello.nonce, self._source())
         if evicted_another and not self._has_evicted:
@@ -136,7 +152,7 @@ class BridgeMessageHandler:
 
         self._hellos.add(device, hello)
 
-    def _handle_batch(self, device: str, shard: int, payload: bytes) -> None:
+    def _handle_batch(self, device: str, shard: int, payload: bytes, time_us: int) -> None:
         header = parse_message_header(payload)
         if header.device != device:
             claimed_device = header.device or "(a marker)"
@@ -162,17 +178,17 @@ class BridgeMessageHandler:
             rows = header.rows if header.kind is _BATCH else 0
             if rows and is_live and header.body_version == CHILDREN_VERSION:
                 # The batch shows that the gateway is online, but the rows count for its children.
-                self._devices.record_batch(device, self._clock.time_us(), 0, header.seq_last)
-                self._track_children(device, payload)
+                self._devices.record_batch(device, time_us, 0, header.seq_last)
+                self._track_children(device, payload, time_us)
             elif is_live:
-                self._devices.record_batch(device, self._clock.time_us(), rows, header.seq_last)
+                self._devices.record_batch(device, time_us, rows, header.seq_last)
             elif header.body_version != CHILDREN_VERSION:  # A child's history is no sign of life, nor its gateway's.
-                self._devices.record_indirect_rows(device, self._clock.time_us(), rows)
-            self._bridge_log.append_message(partition, payload, decision)
+                self._devices.record_indirect_rows(device, time_us, rows)
+            self._bridge_log.queue_message(partition, payload, decision)
             return
 
         if is_live:
-            self._devices.record_message(device, self._clock.time_us())
+            self._devices.record_message(device, time_us)
         if decision is RejectReason.DUPLICATE:
             self._counters.duplicates += 1
         elif decision is RejectReason.GAP:
@@ -190,7 +206,7 @@ class BridgeMessageHandler:
         # After a duplicate or a gap, the acknowledged seq tells the device where to continue.
         self._acknowledgements.schedule_repeat(device, header.epoch, self._clock.monotonic_s())
 
-    def _track_children(self, gateway: str, payload: bytes) -> None:
+    def _track_children(self, gateway: str, payload: bytes, time_us: int) -> None:
         problem = ""
         try:
             rows_by_child = count_child_rows(payload)
@@ -199,7 +215,7 @@ class BridgeMessageHandler:
         else:
             if rows_by_child.pop("", 0):
                 problem = "their names are invalid; see `edgewater dead-letters list`"
-            if not self._devices.record_children(gateway, self._clock.time_us(), rows_by_child):
+            if not self._devices.record_children(gateway, time_us, rows_by_child):
                 problem = f"it has more than {CHILDREN_MAX:,}. Their rows are stored; retire those that are gone"
 
         if problem and self._quotas.allow_alert(gateway, self._clock.monotonic_s()):
@@ -233,4 +249,4 @@ class BridgeMessageHandler:
 
         value = encode_dead_letter(payload, topic=topic, reason=reason, time_us=self._clock.time_us())
         partition = partition_for(topic, self._bridge_log.partition_count)
-        self._bridge_log.append(LOG_BATCHES, partition, None, value, None)
+        self._bridge_log.append(LOG_BATCHES, partition, value)

@@ -130,7 +130,7 @@ class BridgePartitionState:
         # `position` is the highest seq of the session that is durable or in flight.
         key = (header.device, header.epoch)
         in_flight = self._ahead.get(key)
-        position = self.acknowledged_seq(*key) if in_flight is None else in_flight.position
+        position = self.acknowledged_seq(header.device, header.epoch) if in_flight is None else in_flight.position
         if in_flight is not None and header.seq_first > position + 1:
             # Another bridge may have appended for this device in the meantime.
             position = max(position, self.acknowledged_seq(*key))
@@ -151,7 +151,9 @@ class BridgePartitionState:
         return self._issue_ticket(header, key, position)
 
     def _issue_ticket(self, header: Header, key: SessionKey, position: int) -> AppendTicket:
-        in_flight = self._ahead.setdefault(key, _SessionInFlight(position))
+        in_flight = self._ahead.get(key)
+        if in_flight is None:
+            in_flight = self._ahead[key] = _SessionInFlight(position)
         in_flight.position = position
         in_flight.appends += 1
         return AppendTicket(header, in_flight.turn)
@@ -265,8 +267,9 @@ class BridgePartitionState:
         return verdict
 
     def _release_ticket(self, ticket: AppendTicket, counted: bool) -> None:
-        key = ticket.key
-        if ticket.header.kind is _CLOSE:
+        header = ticket.header
+        key = (header.device, header.epoch)
+        if header.kind is _CLOSE:
             self._closing.discard(key)
         in_flight = self._ahead.get(key)
         if in_flight is None:

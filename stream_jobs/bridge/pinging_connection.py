@@ -1,4 +1,4 @@
-"""Notice within seconds that the link to a broker drops all packets.
+"""A bridge's connection, which passes on whole reads and notices within seconds that the link drops all packets.
 
 MQTT's own keep-alive takes up to two minutes. A shorter one would let the broker end the connection of a bridge that is
 restoring a partition.
@@ -7,12 +7,21 @@ restoring a partition.
 from __future__ import annotations
 
 import select
+from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
+from typing import Any
 
 from stream_jobs.mqtt_client.connection import STUCK_S, MqttConnection
+from stream_jobs.mqtt_client.packets import Publish
 
-__all__ = ["PING_AFTER_S", "PingingConnection"]
+__all__ = ["PING_AFTER_S", "PingingConnection", "ReadReceiver"]
 
 PING_AFTER_S = 2.0
+
+ReadReceiver = Callable[[Iterable[tuple[str, bytes]]], bool]
+"""Takes the (topic, payload) pairs of one read until they end or it is full, and returns whether it has capacity."""
+
+_get_topic_and_payload = attrgetter("topic", "payload")
 
 
 class PingingConnection(MqttConnection):
@@ -26,6 +35,14 @@ class PingingConnection(MqttConnection):
     _has_read = False
     _heard_at_s = 0.0
     _waiting_since_s: float | None = None
+
+    def __init__(self, url: str, client_id: str, receiver: ReadReceiver, **options: Any) -> None:
+        """`options` are those of `MqttConnection`. There are no topic filters until `subscribe()` is called."""
+        super().__init__(url, client_id, [], lambda _topic, _payload: True, **options)
+        self._read_receiver = receiver
+
+    def _deliver(self, messages: Iterator[Publish]) -> None:
+        self._has_capacity = self._read_receiver(map(_get_topic_and_payload, messages))
 
     def read(self, messages_max: int) -> int:
         self._has_read = True

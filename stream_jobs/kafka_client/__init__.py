@@ -17,7 +17,7 @@ from .acls import ALARMS_GROUP, BRIDGE_GROUP
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError
 from .membership import Assignor, GroupMembership, MemberSettings
-from .producer import AppendCallback, LogProducer, Producer
+from .producer import AppendCallback, KeyedValue, LogProducer, Producer, RunCallback
 from .topic_reader import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
 __all__ = [
@@ -27,6 +27,7 @@ __all__ = [
     "AppendCallback",
     "Assignor",
     "GroupMembership",
+    "KeyedValue",
     "LogChangedError",
     "LogClient",
     "LogProducer",
@@ -34,6 +35,7 @@ __all__ = [
     "MemberSettings",
     "MessageTooLargeError",
     "Producer",
+    "RunCallback",
     "SourceOffset",
     "TopicReader",
     "TopicRecord",

@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 __all__ = [
-    "AppendCallback",
-    "append_to_open_batch",
+    "KeyedValue",
+    "RunCallback",
     "close_socket",
     "continue_join",
     "deliver_last_response",
+    "extend_open_batch",
     "force_close",
     "install_fast_decoder",
     "refresh_metadata",
@@ -28,68 +30,93 @@ __all__ = [
     "set_linger",
 ]
 
-AppendCallback = Callable[[int, int, Exception | None], None]
-"""Receives (offset or -1, append time in ms or -1, None) on success, and (-1, -1, error) on failure.
+KeyedValue = tuple[bytes | None, bytes | bytearray]
 
-It is called in the producer's thread, so it must return quickly and must not raise.
+RunCallback = Callable[[int, int, int, int, Exception | None], None]
+"""Receives (start, end, offset, append time in ms, error) for the records `start` to `end - 1` of a run.
+
+On success they have consecutive offsets from `offset`, and the error is None. The offset and the time are -1 on
+failure, or if the log did not report them. It is called in the producer's thread, so it must return quickly and must
+not raise.
 """
 
 _ErrorTranslator = Callable[[Exception, str], Exception]
+_BatchResult = tuple[int, int | None, Callable[[int], Exception] | None]
 
 
-class _RecordCallback(msgspec.Struct):
-    """Stands in for kafka-python's future of the record at `index` in a batch."""
+class _RunReporter(msgspec.Struct):
+    """Passes the results of kafka-python's batches to the callback of a run."""
 
     topic_partition: tuple[str, int]
-    done: AppendCallback
-    index: int
+    done: RunCallback
     translate_error: _ErrorTranslator
 
-    def rebind(self, produce_future: Any, index: int) -> None:
-        """Attach to record `index` of another batch. kafka-python calls this when it splits an oversized batch."""
-        self.index = index
-        produce_future.add_callback(self.on_result)
+    def watch(self, produce_future: Any, index: int, start: int, end: int) -> None:
+        """Report the result for the run's records `start` to `end - 1`, of which the first is at `index` in a batch."""
+        produce_future.add_callback(partial(self._report, index, start, end))
 
-    def on_result(self, result: tuple[int, int | None, Callable[[int], Exception] | None]) -> None:
+    def _report(self, index: int, start: int, end: int, result: _BatchResult) -> None:
         first_offset, append_time_ms, get_error = result
-        if get_error is not None:
-            action = "appending to {}/{}".format(*self.topic_partition)
-            self.done(-1, -1, self.translate_error(get_error(self.index), action))
-        else:
-            self.done(first_offset + self.index if first_offset >= 0 else -1, append_time_ms or -1, None)
+        if get_error is None:
+            self.done(start, end, first_offset + index if first_offset >= 0 else -1, append_time_ms or -1, None)
+            return
+
+        # Each record can have its own error.
+        action = "appending to {}/{}".format(*self.topic_partition)
+        for record_index, number in enumerate(range(start, end), index):
+            self.done(number, number + 1, -1, -1, self.translate_error(get_error(record_index), action))
 
 
-def append_to_open_batch(
+class _RecordFuture(msgspec.Struct, gc=False):
+    """Stands in for kafka-python's future of the record `number` of a run."""
+
+    reporter: _RunReporter
+    number: int
+
+    def rebind(self, produce_future: Any, index: int) -> None:
+        """Attach to record `index` of another batch.
+
+        kafka-python calls this for each record when it splits an oversized batch, and never completes that batch.
+        """
+        self.reporter.watch(produce_future, index, self.number, self.number + 1)
+
+
+def extend_open_batch(
     producer: Any,
     topic_partition: tuple[str, int],
-    key: bytes | None,
-    value: bytes | bytearray,
-    done: AppendCallback,
+    records: Sequence[KeyedValue],
+    start: int,
+    done: RunCallback,
     translate_error: _ErrorTranslator,
-) -> bool:
-    """Add the record to an open batch and return True. If that returns False, call `send()`, which starts a batch.
+) -> int:
+    """Add the records from `start` on to an open batch while they fit, and return the number of the first one left.
 
-    `send()` looks up the topic and partition, checks types and creates a future for every record. That was a third of
-    the bridge's cost for a message with one reading. Each record still gets its own offset, so readers of the log see
-    no difference.
+    Pass that one to `send()`, which starts a batch. `send()` looks up the topic and partition, checks types and creates
+    a future for every record. That was a third of the bridge's cost for a message with one reading. Each record still
+    gets its own offset, so readers of the log see no difference.
     """
     accumulator = producer._accumulator
     batches = accumulator._batches.get(topic_partition)
     if not batches:
-        return False
+        return start
     # A batch is closed under this lock before it is sent or failed, and a closed batch accepts no records.
     with accumulator._tp_lock(topic_partition):
         if not batches:
-            return False
+            return start
         batch = batches[-1]
-        record = batch.records.append(timestamp=0, key=key, value=value, headers=[])
-        if record is None:
-            return False
+        first_index = batch.record_count
+        reporter = _RunReporter(topic_partition, done, translate_error)
 
-        callback = _RecordCallback(topic_partition, done, record.offset, translate_error)
-        batch._record_futures.append(callback)
-        batch.produce_future.add_callback(callback.on_result)
-    return True
+        end = start
+        for key, value in records[start:]:
+            if batch.records.append(0, key, value, ()) is None:
+                break
+            batch._record_futures.append(_RecordFuture(reporter, end))
+            end += 1
+
+        if end > start:
+            reporter.watch(batch.produce_future, first_index, start, end)
+    return end
 
 
 def set_linger(producer: Any, linger_s: float) -> None:

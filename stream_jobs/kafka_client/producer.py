@@ -9,21 +9,32 @@ because kafka-python does not.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
 from edgewater import limits
-from edgewater.errors import RetryError
+from edgewater.errors import RetryError, StopError
 from stream_jobs.kafka_connection import FRAME_BYTES, KafkaConnection
 
 from .connecting import BOOTSTRAP_TIMEOUT_MS, RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
 from .kafka_python import KafkaProducer, kafka_errors, translate_error, translating_errors
-from .kafka_python_internals import AppendCallback, append_to_open_batch, force_close, refresh_metadata, set_linger
+from .kafka_python_internals import (
+    KeyedValue,
+    RunCallback,
+    extend_open_batch,
+    force_close,
+    refresh_metadata,
+    set_linger,
+)
 
-__all__ = ["AppendCallback", "LogProducer", "Producer"]
+__all__ = ["AppendCallback", "KeyedValue", "LogProducer", "Producer", "RunCallback"]
 
 _PRODUCER_BATCH_BYTES = 512 * limits.KIB
 _BACKLOG_LINGER_S = 0.1
+
+AppendCallback = Callable[[int, int, Exception | None], None]
+"""Like `RunCallback` for a single record: receives (offset, append time in ms, error)."""
 
 
 class Producer(Protocol):
@@ -33,6 +44,8 @@ class Producer(Protocol):
     def connections(self) -> int: ...
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None: ...
+
+    def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None: ...
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int: ...
 
@@ -93,8 +106,36 @@ class LogProducer:
 
         Raise RetryError or StopError if the record cannot be queued. In that case `done` is not called.
         """
-        if append_to_open_batch(self._producer, (topic, partition), key, value, done, translate_error):
-            return
+
+        def report(_start: int, _end: int, offset: int, append_time_ms: int, error: Exception | None) -> None:
+            done(offset, append_time_ms, error)
+
+        if not extend_open_batch(self._producer, (topic, partition), [(key, value)], 0, report, translate_error):
+            self._start_batch(topic, partition, key, value, done)
+
+    def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
+        """Queue records in order, and call `done` later for ranges of them that cover each record once.
+
+        If a record cannot be queued, `done` is called at once with the error, for that record and all later ones.
+        """
+        start = 0
+        while start < len(records):
+            start = extend_open_batch(self._producer, (topic, partition), records, start, done, translate_error)
+            if start == len(records):
+                return
+
+            key, value = records[start]
+            try:
+                self._start_batch(topic, partition, key, value, partial(done, start, start + 1))
+            except (RetryError, StopError) as error:
+                done(start, len(records), -1, -1, error)
+                return
+            start += 1
+
+    def _start_batch(
+        self, topic: str, partition: int, key: bytes | None, value: bytes | bytearray, done: AppendCallback
+    ) -> None:
+        """Queue a record for which no batch is open. Raise as `append()` does."""
         try:
             future = self._send(topic, partition, key, value)
         except (kafka_errors.KafkaError, OSError) as error:

@@ -20,7 +20,7 @@ import re
 import select
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from edgewater.errors import DecodeError
@@ -94,6 +94,7 @@ class MqttConnection:
         self._subscribed: set[str] = set()
         self._receiver = receiver
         self._has_capacity = True
+        self._read_count = 0
         self._to_acknowledge: list[int] = []
         self._retry_at_s = 0.0
         self._backoff = Backoff(*_RETRY_S)
@@ -228,11 +229,15 @@ class MqttConnection:
         if self.state != "paused" and "refused" not in self.state:
             self.state = "disconnected"
 
+    def _deliver(self, messages: Iterator[Publish]) -> None:
+        """Pass on the messages of one read while there is capacity. Those that are not taken stay buffered."""
+        for message in messages:
+            self._on_publish_received(message)
+            if not self._has_capacity:
+                return
+
     def _on_publish_received(self, message: Publish) -> None:
-        """Pass the message to the receiver. It is acknowledged at the end of `read()`."""
         self._has_capacity = self._receiver(message.topic, message.payload)
-        if message.qos:
-            self._to_acknowledge.append(message.packet_id)
 
     # Interface for the event loop
 
@@ -279,23 +284,13 @@ class MqttConnection:
 
     def read(self, messages_max: int) -> int:
         """Pass up to `messages_max` messages to the receiver while it has capacity, and return how many were passed."""
-        received = 0
         client = self._client
         self._has_capacity = True
+        self._read_count = 0
         self.unread = False
         try:
-            while client.socket() is not None:
-                if not self._has_capacity or received >= messages_max:
-                    self.unread = True
-                    break
-                packet = client.incoming.next_packet()
-                if isinstance(packet, Publish):
-                    received += 1
-                    self._on_publish_received(packet)
-                elif packet is not None:
-                    client.feed_packet(packet)
-                elif not client.fill_buffer():
-                    break
+            self._deliver(self._take_messages(messages_max))
+            self.unread = client.socket() is not None and (not self._has_capacity or self._read_count >= messages_max)
         except OSError:
             client.feed_eof()
         except DecodeError as error:
@@ -309,7 +304,25 @@ class MqttConnection:
         if self._to_acknowledge:
             client.acknowledge(self._to_acknowledge)
             self._to_acknowledge.clear()
-        return received
+        return self._read_count
+
+    def _take_messages(self, messages_max: int) -> Iterator[Publish]:
+        """Yield the messages that have arrived, and handle the other packets between them.
+
+        Unless the session is persistent, each message that was yielded is acknowledged at the end of `read()`.
+        """
+        client = self._client
+        while self._read_count < messages_max and client.socket() is not None:
+            packet = client.incoming.next_packet()
+            if isinstance(packet, Publish):
+                self._read_count += 1
+                if packet.qos and not self.persistent:
+                    self._to_acknowledge.append(packet.packet_id)
+                yield packet
+            elif packet is not None:
+                client.feed_packet(packet)
+            elif not client.fill_buffer():
+                return
 
     def write(self) -> None:
         """Send as much of the queued data as the socket accepts."""

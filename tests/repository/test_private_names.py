@@ -59,7 +59,7 @@ KAFKA_PYTHON_NAMES = {
     "kafka.net.transport:KafkaSSLTransport": {"_sock_recv"},
     "kafka.net.transport:KafkaTCPTransport": {"_sock", "_sock_recv"},
     "kafka.producer.future:FutureRecordMetadata": {"rebind"},
-    "kafka.producer.producer_batch:ProducerBatch": {"_record_futures", "produce_future", "records"},
+    "kafka.producer.producer_batch:ProducerBatch": {"_record_futures", "produce_future", "record_count", "records"},
     "kafka.producer.record_accumulator:RecordAccumulator": {"_batches", "_tp_lock", "config"},
     "kafka.producer.sender:Sender": {"force_close", "wakeup"},
     "kafka.record.default_records:DefaultRecordBatch": {"_buffer"},

@@ -183,7 +183,7 @@ class Bridge(OfflineBridge):
         _, device = split_device_topic(topic)
         if shard_of(device) not in service._assignment.shards:
             return False
-        self._guarded(lambda: service.receive(topic, payload))
+        self._guarded(lambda: service.receive([(topic, payload)]))
         return True
 
     def kill(self) -> None:

@@ -159,12 +159,12 @@ class BridgeHarness:
             raise ViolationError("a bridge wrote a shard table, although none was lost")
 
     def deliver_to_bridges(self) -> None:
-        """Deliver the devices' messages to every bridge that is ready and not paused."""
-        while self.to_bridges:
-            topic, payload = self.to_bridges.pop(0)
-            for index, bridge in enumerate(self.bridges):
-                if bridge is not None and index not in self.paused and bridge._bridge_log.ready:
-                    bridge.receive(topic, payload)
+        """Deliver the devices' messages, as one read, to every bridge that is ready and not paused."""
+        messages = self.to_bridges.copy()
+        self.to_bridges.clear()
+        for index, bridge in enumerate(self.bridges):
+            if bridge is not None and index not in self.paused and bridge._bridge_log.ready:
+                bridge.receive(messages)
 
     def deliver_to_devices(self) -> None:
         while self.to_devices:

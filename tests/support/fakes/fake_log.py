@@ -10,8 +10,10 @@ too. Records that retention deletes stay in memory for the checks, but clients c
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Literal
 
 from edgewater.errors import RetryError
@@ -20,7 +22,7 @@ from edgewater.protocol.shard_tables import ShardTable, decode_valid_tables, enc
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import AppendCallback, LogChangedError, LogRecord
+from stream_jobs.kafka_client import AppendCallback, KeyedValue, LogChangedError, LogRecord, RunCallback
 
 __all__ = ["FakeLog", "FakeLogClient", "FakeLogProducer", "Partition", "Rules"]
 
@@ -60,6 +62,23 @@ class AppendRequest:
         """Report a RetryError to the caller, if it is still waiting."""
         if self.done is not None:
             self.done(-1, -1, RetryError(reason))
+
+
+@dataclass
+class _RunAnswer:
+    """The arguments for the callback of a run."""
+
+    done: RunCallback
+    start: int
+    end: int
+    offset: int
+    time_ms: int
+    error: Exception | None
+
+    def is_continued_by(self, later: _RunAnswer) -> bool:
+        next_offset = self.offset + self.end - self.start if self.offset >= 0 else -1
+        is_adjacent = later.done is self.done and later.start == self.end and later.offset == next_offset
+        return is_adjacent and later.time_ms == self.time_ms and type(later.error) is type(self.error)
 
 
 class FakeLog:
@@ -236,6 +255,7 @@ class FakeLogProducer:
         self._on_close = on_close
         self.waiting: list[AppendRequest] = []
         self.backlogged = False
+        self._held_answers: list[_RunAnswer] | None = None
 
     @property
     def connections(self) -> int:
@@ -243,6 +263,33 @@ class FakeLogProducer:
 
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
         self.waiting.append(AppendRequest(topic, partition, key, bytes(value), done))
+
+    def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
+        for number, (key, value) in enumerate(records):
+            self.append(topic, partition, key, bytes(value), partial(self._answer_record, done, number))
+
+    def _answer_record(
+        self, done: RunCallback, number: int, offset: int, time_ms: int, error: Exception | None
+    ) -> None:
+        answer = _RunAnswer(done, number, number + 1, offset, time_ms, error)
+        if self._held_answers is None:
+            done(number, number + 1, offset, time_ms, error)
+        elif self._held_answers and self._held_answers[-1].is_continued_by(answer):
+            self._held_answers[-1].end += 1
+        else:
+            self._held_answers.append(answer)
+
+    @contextmanager
+    def answering_together(self) -> Iterator[None]:
+        """Give adjacent records of a run one result at the end of the block, as if they were in one Kafka batch."""
+        answers: list[_RunAnswer] = []
+        self._held_answers = answers
+        try:
+            yield
+        finally:
+            self._held_answers = None
+        for answer in answers:
+            answer.done(answer.start, answer.end, answer.offset, answer.time_ms, answer.error)
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         return self._log.append(topic, partition, key, bytes(value)).offset
@@ -294,8 +341,9 @@ class FakeLogProducer:
 
     def complete_all(self, rng: random.Random | None = None) -> None:
         """Call `complete_next` until no append is in flight."""
-        while self.waiting:
-            self.complete_next(rng)
+        with self.answering_together():
+            while self.waiting:
+                self.complete_next(rng)
 
     def lose(self, rng: random.Random) -> None:
         """Fail the oldest undelivered append of a random partition. It never reaches the log."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 
 from edgewater.errors import EdgewaterError, RetryError
@@ -11,7 +11,7 @@ from edgewater.protocol.shard_tables import ShardTable, first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
 from edgewater.protocol.wire import Header, Kind, encode_marker
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import AppendCallback, LogRecord
+from stream_jobs.kafka_client import AppendCallback, KeyedValue, LogRecord, RunCallback
 
 
 class FakeLog:
@@ -69,6 +69,10 @@ class FakeLog:
     def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
         """Queue the append until the test calls `answer()` or `fail()`."""
         self.waiting.append((partition, bytes(value), done))
+
+    def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
+        """Never called, because only bridges append runs."""
+        raise AssertionError
 
     def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
         """Never called, because a shard table always exists."""

@@ -104,9 +104,9 @@ def test_paused_bridge_restores_its_state_after_the_out_marker_was_deleted() -> 
     assert bridge is not None
     assert bridge._bridge_log.table_number == 1
     scenario.device.accepted = 1
-    bridge.receive(hello_topic(NAME), scenario.device.connect())
+    bridge.receive([(hello_topic(NAME), scenario.device.connect())])
     bridge._process_results()
-    bridge.receive(batch_topic(NAME), scenario.device.message(1))
+    bridge.receive([(batch_topic(NAME), scenario.device.message(1))])
     producer = scenario.harness.producers[0]
     assert producer is not None
     assert [request.partition for request in producer.waiting] == [scenario.old]
@@ -130,7 +130,7 @@ def test_batch_resent_after_a_move_is_a_duplicate() -> None:
     bridge = scenario.harness.bridges[0]
     assert bridge is not None
     before = bridge._counters.duplicates
-    bridge.receive(batch_topic(NAME), scenario.device.message(2))
+    bridge.receive([(batch_topic(NAME), scenario.device.message(2))])
     assert bridge._counters.duplicates == before + 1
     # It is a duplicate even if a bridge appends it anyway.
     scenario.harness.log.append(LOG_BATCHES, scenario.new, b"", scenario.device.message(2))
@@ -310,13 +310,13 @@ def test_hello_between_out_and_in_is_answered_after_in() -> None:
     producer.complete_next(scenario.harness.random)
     bridge._process_results()
     assert not scenario.side(0)._dedups[scenario.old].owns(NAME)
-    bridge.receive(hello_topic(NAME), scenario.device.connect())
+    bridge.receive([(hello_topic(NAME), scenario.device.connect())])
     scenario.harness.to_devices.clear()
     bridge._process_results()
     bridge._flush()
     assert scenario.harness.to_devices == []
     assert len(bridge._hellos) == 1
-    bridge.receive(batch_topic(NAME), scenario.device.message(2))
+    bridge.receive([(batch_topic(NAME), scenario.device.message(2))])
     assert bridge._counters.void == 1
     producer.complete_next(scenario.harness.random)
     bridge._process_results()

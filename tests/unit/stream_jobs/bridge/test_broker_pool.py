@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import select
-from collections.abc import Callable
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -12,13 +12,14 @@ from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.topics import shard_filters
 from stream_jobs.bridge.broker_pool import BrokerPool
+from stream_jobs.bridge.pinging_connection import ReadReceiver
 from stream_jobs.mqtt_client.connection import MqttConnection
 
 
 class FakeConnection:
     """A fake MQTT connection whose socket and messages the test controls."""
 
-    def __init__(self, url: str, receiver: Callable[[str, bytes], bool]) -> None:
+    def __init__(self, url: str, receiver: ReadReceiver) -> None:
         self.name, self.state, self.connects = url, "connected", 1
         self.receiver = receiver
         self.inbox: list[bytes] = []
@@ -40,7 +41,7 @@ class FakeConnection:
         return int(self.name)
 
     def read(self, messages_max: int) -> int:
-        while self.inbox and self.receiver("t", self.inbox.pop(0)):
+        while self.inbox and self.receiver([("t", self.inbox.pop(0))]):
             pass
         return 0
 
@@ -67,13 +68,14 @@ class PoolHarness:
         self.connections: list[FakeConnection] = []
         self.brokers = BrokerPool(["10", "11", "12"], self.receive, self.connect, connection_filters_max)
 
-    def connect(self, url: str, receiver: Callable[[str, bytes], bool], _log: object) -> Any:
+    def connect(self, url: str, receiver: ReadReceiver, _log: object) -> Any:
         self.connections.append(FakeConnection(url, receiver))
         return self.connections[-1]
 
-    def receive(self, _topic: str, payload: bytes) -> bool:
-        self.got.append((self.brokers.source, payload))
-        self.room -= 1
+    def receive(self, messages: Iterable[tuple[str, bytes]]) -> bool:
+        for _, payload in messages:
+            self.got.append((self.brokers.source, payload))
+            self.room -= 1
         return self.room > 0
 
     def exchange(self) -> None:
@@ -156,7 +158,7 @@ def test_messages_to_a_device_use_the_connection_that_has_its_shard() -> None:
     bench.brokers.subscribe({100})
     subscribed = [connection for connection in bench.connections if connection.filters]
     assert bench.brokers.publish_to_all(100, "invitation", b"")
-    subscribed[1].receiver("hello", b"")
+    subscribed[1].receiver([("hello", b"")])
     assert bench.brokers.publish(bench.brokers.source, "reply", b"")
     assert [connection.published for connection in subscribed] == [
         ["invitation"],

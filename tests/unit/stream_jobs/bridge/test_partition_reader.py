@@ -51,7 +51,9 @@ def answer_with_faults(harness: BridgeHarness) -> None:
             request = producer.waiting[0]
             request.done = without_time(request.done, with_offset=rng.random() < 0.5)
         else:
-            producer.complete_next(rng)
+            with producer.answering_together():
+                for _ in range(rng.randint(1, min(4, len(producer.waiting)))):
+                    producer.complete_next(rng)
 
 
 def run_bridge(seed: int) -> tuple[list[Any], int]:
@@ -84,7 +86,7 @@ def test_consecutive_results_have_the_same_effect_together_as_one_by_one(
     part: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     together, examined = run_bridge(seed + part)
-    monkeypatch.setattr(PartitionReader, "_apply_consecutive_batches", lambda *_: False)
+    monkeypatch.setattr(PartitionReader, "_continues_state", lambda *_: False)
     one_by_one, all_examined = run_bridge(seed + part)
     assert together == one_by_one
     assert 0 < examined < all_examined
@@ -93,22 +95,21 @@ def test_consecutive_results_have_the_same_effect_together_as_one_by_one(
 @pytest.mark.parametrize(
     "fault", [{}, {"connection": (0, 0)}, {"offset": 9}, {"append_time_ms": -1}, {"error": OSError()}]
 )
-def test_only_the_results_before_an_unusual_one_are_applied_together(fault: dict[str, Any]) -> None:
+def test_only_a_usual_result_is_applied_without_examining_its_records(fault: dict[str, Any]) -> None:
     harness = BridgeHarness(1, bridges=1, devices=1)
     harness.turn(0)
     harness.turn(0)
     bridge, producer, device = harness.bridges[0], harness.producers[0], harness.devices[0]
     assert bridge is not None
     assert producer is not None
-    for seq in range(1, 5):
-        bridge.receive(batch_topic(device.name), device.message(seq))
+    for seqs in ([1], [2, 3, 4]):
+        harness.turn(0)
+        bridge.receive([(batch_topic(device.name), device.message(seq)) for seq in seqs])
         producer.complete_all()
-        if seq == 1:
-            harness.turn(0)
-    second, third, fourth = bridge._window.take_results()
+
+    (result,) = bridge._window.take_results()
     reader = bridge._bridge_log._partitions[0]
-    reader.pending_results += [second, replace(third, **fault), fourth]
     assert reader.state is not None
-    assert reader._apply_consecutive_batches(reader.state)
-    assert reader.state.acknowledged_seq(device.name, device.epoch) == (2 if fault else 4)
+    assert result.record_count == 3
+    assert reader._continues_state(reader.state, replace(result, **fault)) == (not fault)
     harness.close()

@@ -58,7 +58,7 @@ def test_bridge_keeps_ticking_while_a_broker_is_disconnected(harness: BridgeHarn
 
 def test_bridge_keeps_ticking_until_a_hello_is_answered(harness: BridgeHarness, sleep: Sleep) -> None:
     device = harness.devices[0]
-    harness.bridges[0].receive(hello_topic(device.name), device.connect())
+    harness.bridges[0].receive([(hello_topic(device.name), device.connect())])
     assert sleep() <= 0.1
     assert harness.to_devices
     assert sleep() > 0.1
@@ -76,7 +76,7 @@ def test_idle_bridge_reads_the_shard_tables_only_after_an_event(
         read.assert_not_called()
 
         if event == "message":
-            bridge.receive(hello_topic(device.name), device.connect())
+            bridge.receive([(hello_topic(device.name), device.connect())])
         else:
             harness.log.starts += 1
         sleep()

@@ -78,11 +78,11 @@ def test_bridge_lingers_for_a_fleet_and_pauses_unless_the_broker_has_more(
         monkeypatch.setattr("stream_jobs.bridge.service.time.sleep", slept_s.append)
 
         for device in harness.devices:
-            bridge.receive(hello_topic(device.name), device.connect())
+            bridge.receive([(hello_topic(device.name), device.connect())])
         monkeypatch.setattr(bridge, "_poll_sockets", lambda *_: None)
         bridge._run_once()
 
         message = batch_topic(device.name), device.message(1)
-        monkeypatch.setattr(bridge, "_poll_sockets", lambda *_: bridge.receive(*message))
+        monkeypatch.setattr(bridge, "_poll_sockets", lambda *_: bridge.receive([message]))
         bridge._run_once()
         assert (harness.producers[0].backlogged, slept_s) == (lingers, pauses)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -19,7 +18,7 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_marker, parse_message_header
-from stream_jobs.bridge.in_flight import AppendResult, InFlightWindow
+from stream_jobs.bridge.in_flight import AppendResult, AppendRun, InFlightWindow
 from stream_jobs.bridge.log_writer import MANY_SENDERS
 from stream_jobs.bridge.partition_state import AppendTicket
 from stream_jobs.bridge.service import BridgeService
@@ -69,7 +68,7 @@ def _landed(harness: BridgeHarness, accepted: int) -> None:
 
 
 def _hello(harness: BridgeHarness, device: FakeDevice) -> None:
-    _bridge(harness).receive(hello_topic(device.name), device.connect())
+    _bridge(harness).receive([(hello_topic(device.name), device.connect())])
     harness.turn(0)
     _deliver(harness)
 
@@ -83,7 +82,7 @@ def _deliver(harness: BridgeHarness) -> None:
 def _send(harness: BridgeHarness, *seqs: int) -> None:
     device = harness.devices[0]
     for seq in seqs:
-        _bridge(harness).receive(batch_topic(device.name), device.message(seq))
+        _bridge(harness).receive([(batch_topic(device.name), device.message(seq))])
 
 
 def test_batches_are_appended_and_acknowledged_to_their_device(harness: BridgeHarness) -> None:
@@ -103,7 +102,7 @@ def test_batches_are_appended_and_acknowledged_to_their_device(harness: BridgeHa
 def test_hello_without_sessions_is_answered(harness: BridgeHarness) -> None:
     """Without a reply, the device would try other brokers and delay its first row."""
     uplink = SendWindow(SendWindowSettings(), random.Random(1), lambda: b"12345678")
-    _bridge(harness).receive(hello_topic(harness.devices[0].name), encode(uplink.on_connected(0.0)))
+    _bridge(harness).receive([(hello_topic(harness.devices[0].name), encode(uplink.on_connected(0.0)))])
     harness.turn(0)
     ((_, payload),) = harness.to_devices
     assert uplink.on_acknowledgement(decode_acknowledgement(payload), 0.1) == []
@@ -192,7 +191,7 @@ def test_batches_of_a_closed_session_lost_by_truncation_are_recorded_as_lost(har
     harness.kill(0)
     harness.turn(0)
     harness.turn(0)
-    _bridge(harness).receive(batch_topic(device.name), device.close())
+    _bridge(harness).receive([(batch_topic(device.name), device.close())])
     harness.turn(0)
     _land(harness)
     assert _bridge(harness)._counters.lost_records == 1
@@ -318,7 +317,7 @@ def test_more_devices_than_devices_max_alert_once(harness: BridgeHarness, monkey
     monkeypatch.setattr(bridge._acknowledgements, "_devices_max", 2)
     alerts = []
     for number in range(4):
-        bridge.receive(hello_topic(f"pump-{number}"), harness.devices[0].connect())
+        bridge.receive([(hello_topic(f"pump-{number}"), harness.devices[0].connect())])
         alerts.append(bridge._counters.alerts.count)
     assert alerts == [0, 0, 1, 1]
     assert "more than 2 devices" in bridge._counters.alerts.latest[0].text
@@ -468,7 +467,7 @@ def test_undecodable_or_misaddressed_payloads_become_dead_letters(harness: Bridg
         (hello_topic(device.name), b"nonsense"),
     ]
     for topic, payload in bad:
-        _bridge(harness).receive(topic, payload)
+        _bridge(harness).receive([(topic, payload)])
     _land(harness)
     letters = [decode_dead_letter(record.value) for record in harness.log.records(LOG_BATCHES)]
     assert [(letter.topic, letter.payload) for letter in letters] == bad
@@ -484,7 +483,7 @@ def test_own_dead_letters_are_applied_without_reading_back(harness: BridgeHarnes
     _hello(harness, device)
     for seq in range(1, 21):
         for _ in range(40):
-            _bridge(harness).receive(batch_topic(f"other-{seq}"), b"nonsense")
+            _bridge(harness).receive([(batch_topic(f"other-{seq}"), b"nonsense")])
         _send(harness, seq)
     _land(harness)
     _deliver(harness)
@@ -502,7 +501,7 @@ def test_dead_letters_between_other_writers_records_are_read_with_the_next_batch
     device.accepted = 2
     _hello(harness, device)
     harness.log.append(LOG_BATCHES, 0, None, b"of somebody else")
-    _bridge(harness).receive(batch_topic(device.name), b"nonsense")
+    _bridge(harness).receive([(batch_topic(device.name), b"nonsense")])
     _land(harness)
     part = _bridge(harness)._bridge_log.get_partition_state(0)
     assert part is not None
@@ -522,7 +521,7 @@ def test_dead_letter_flood_is_rate_limited_and_counted(harness: BridgeHarness) -
     topics = [batch_topic(f"device-{number}") for number in range(2 * RATE_MAX // DEAD_LETTER_BURST)]
     for topic in topics:
         for _ in range(DEAD_LETTER_BURST):
-            bridge.receive(topic, b"nonsense")
+            bridge.receive([(topic, b"nonsense")])
     assert len(harness.producers[0].waiting) == RATE_MAX  # type: ignore[union-attr]
     assert bridge._counters.dead_letters_dropped == RATE_MAX
     assert bridge._counters.alerts.count == len(topics) // 2
@@ -532,12 +531,12 @@ def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(harness: Bri
     bridge = _bridge(harness)
     loud, other = batch_topic(harness.devices[0].name), batch_topic("other")
     for _ in range(500):
-        bridge.receive(loud, b"nonsense")
+        bridge.receive([(loud, b"nonsense")])
     assert bridge._counters.dead_letters_dropped == 500 - DEAD_LETTER_BURST
-    bridge.receive(other, b"nonsense")
+    bridge.receive([(other, b"nonsense")])
     harness.clock.advance(2.0)
     for _ in range(10):
-        bridge.receive(loud, b"nonsense")
+        bridge.receive([(loud, b"nonsense")])
     assert len(harness.producers[0].waiting) == DEAD_LETTER_BURST + 1 + 2  # type: ignore[union-attr]
     assert bridge._counters.alerts.count == 1
     assert loud in bridge._counters.alerts.latest[0].text
@@ -546,7 +545,7 @@ def test_one_senders_dead_letters_do_not_use_up_the_quota_of_others(harness: Bri
 def test_batch_with_rows_of_several_devices_becomes_a_dead_letter(harness: BridgeHarness) -> None:
     bridge, device = _bridge(harness), harness.devices[0]
     message = readings_message(device.name, 1, shared=True)
-    bridge.receive(batch_topic(device.name), message)
+    bridge.receive([(batch_topic(device.name), message)])
     _land(harness)
     (letter,) = [decode_dead_letter(record.value) for record in harness.log.records(LOG_BATCHES)]
     assert "rows of several devices" in letter.reason
@@ -558,8 +557,8 @@ def test_batch_naming_another_device_is_rejected_and_reported(harness: BridgeHar
     device.accepted = 3
     _hello(harness, device)
     for _ in range(500):
-        bridge.receive(batch_topic("stranger"), device.message(1))
-        bridge.receive(batch_topic("stranger"), device.message(2))
+        bridge.receive([(batch_topic("stranger"), device.message(1))])
+        bridge.receive([(batch_topic("stranger"), device.message(2))])
     assert (bridge._counters.crossed, bridge._counters.appended, bridge._counters.alerts.count) == (1000, 0, 1)
     text = bridge._counters.alerts.latest[0].text
     assert "device stranger sent a message of " + device.name in text
@@ -581,7 +580,7 @@ def test_full_window_first_stops_reading_and_then_drops_messages(harness: Bridge
     bridge = _bridge(harness)
     bridge._window._records_max = 16
     device = harness.devices[0]
-    room = [bridge.receive(batch_topic(device.name), device.message(seq)) for seq in range(1, 31)]
+    room = [bridge.receive([(batch_topic(device.name), device.message(seq))]) for seq in range(1, 31)]
     assert room[:15] == [True] * 15
     assert not any(room[15:])
     assert bridge._counters.appended == 21
@@ -647,13 +646,16 @@ def test_dead_letter_truncates_a_long_payload_and_keeps_its_length() -> None:
 
 def test_window_counts_appends_until_their_results_are_taken() -> None:
     window = InFlightWindow(100, 10)
-    done: list[Any] = [window.start_append(LOG_BATCHES, 0, None, 60) for _ in range(2)]
+    run = AppendRun(LOG_BATCHES, 0)
+    window.add_record(run, None, bytes(60), None)
+    window.add_record(run, None, bytes(60), None)
     assert (window.bytes, window.has_capacity, window.overfull) == (120, False, False)
-    window.start_append(LOG_BATCHES, 0, None, 6)
+    window.add_record(run, None, bytes(6), None)
     assert window.overfull
-    done[0](5, 6, None)
+    done = window.start_run(run, lambda: (0, 0))
+    done(1, 3, 5, 6, None)
     assert [(answered.offset, answered.append_time_ms) for answered in window.take_results()] == [(5, 6)]
-    assert (window.bytes, window.records, window.has_capacity) == (66, 2, True)
+    assert (window.bytes, window.records, window.has_capacity) == (60, 1, True)
     window.close()
 
 
@@ -700,7 +702,7 @@ def test_appends_wait_while_many_devices_are_in_flight(devices: int, batches: in
     assert producer is not None
     for device in harness.devices:
         for seq in range(1, batches + 1):
-            bridge.receive(batch_topic(device.name), device.message(seq))
+            bridge.receive([(batch_topic(device.name), device.message(seq))])
     bridge._bridge_log.set_backlogged(False)
     assert producer.backlogged is expected
     harness.close()
@@ -710,7 +712,7 @@ def test_message_over_the_record_size_limit_is_not_appended(harness: BridgeHarne
     """This includes a truncated oversized packet, whose header is intact."""
     bridge, device = _bridge(harness), harness.devices[0]
     message = device.message(1)
-    bridge.receive(batch_topic(device.name), message + bytes(LOG_RECORD_BYTES_MAX + 1 - len(message)))
+    bridge.receive([(batch_topic(device.name), message + bytes(LOG_RECORD_BYTES_MAX + 1 - len(message)))])
     assert bridge._counters.appended == 0
 
 
@@ -719,6 +721,6 @@ def test_marker_is_appended_again_if_truncation_discards_its_result(harness: Bri
     part = side._partitions[0]
     side._moves._in_flight.add(3)
     header = parse_message_header(encode_marker(Kind.OUT, shard=3, table_number=2))
-    part.pending_results.append(AppendResult(LOG_BATCHES, 0, AppendTicket(header, 0), 5, 6, None, 0, (0, 0)))
+    part.pending_results.append(AppendResult(LOG_BATCHES, 0, [AppendTicket(header, 0)], 5, 6, None, [0], (0, 0)))
     side._discard_state(part)
     assert 3 not in side._moves._in_flight

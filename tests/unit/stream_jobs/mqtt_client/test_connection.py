@@ -7,7 +7,7 @@ import math
 import select
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from edgewater.tls.identity import server_context
+from stream_jobs.bridge.pinging_connection import PingingConnection
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.paho_client import PUBLISHES_MAX, ConnectAttempt
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection
@@ -44,6 +45,14 @@ class Broker:
         assert topic == "t"
         self.received.append(payload[0])
         return len(self.received) < self.room
+
+    def receive_whole_reads(self) -> None:
+        """Replace the connection with that of a bridge."""
+        self.connection = PingingConnection(f"mqtt://{self.connection.name}", "bridge", self._take_read)
+        self.connection.subscribe(["t"])
+
+    def _take_read(self, messages: Iterable[tuple[str, bytes]]) -> bool:
+        return all(self._take(topic, payload) for topic, payload in messages)
 
     def accept(self, connack: bytes = CONNACK) -> None:
         """Accept the client's CONNECT."""
@@ -168,6 +177,19 @@ def test_read_stops_when_the_receiver_is_full(broker: Broker) -> None:
     broker.room = 100
     broker.turn()
     assert broker.received == [0, 1, 2, 3, 4]
+
+
+def test_bridge_acknowledges_only_the_messages_that_its_receiver_has_taken() -> None:
+    with contextlib.closing(Broker(room=2)) as broker:
+        broker.receive_whole_reads()
+        broker.connect()
+        broker.socket.sendall(b"".join(publish(number) for number in range(5)))
+        assert (broker.turn(), broker.received, broker.connection.unread) == (2, [0, 1], True)
+        assert acknowledged(broker, 2) == [0, 1]
+
+        broker.room = 100
+        assert (broker.turn(), broker.received, broker.connection.unread) == (3, [0, 1, 2, 3, 4], False)
+        assert acknowledged(broker, 3) == [2, 3, 4]
 
 
 def test_puback_between_messages_does_not_swallow_any(broker: Broker) -> None:

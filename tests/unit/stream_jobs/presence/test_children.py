@@ -129,7 +129,7 @@ def get_alerts(bridge: BridgeService) -> str:
 
 def test_bridge_counts_rows_for_the_children_and_once(bridge: BridgeService) -> None:
     for _ in range(2):
-        bridge.receive(batch_topic("gw1"), children_message("gw1", 1, ["a", "b", "a"]))
+        bridge.receive([(batch_topic("gw1"), children_message("gw1", 1, ["a", "b", "a"]))])
     rows = {device["device"]: device["rows"] for device in bridge._devices.status_fields()["devices"]}
     assert rows == {"gw1": 0, "gw1~a": 2, "gw1~b": 1}
 
@@ -150,12 +150,12 @@ def test_bridge_counts_rows_for_the_children_and_once(bridge: BridgeService) -> 
 def test_bridge_appends_a_batch_whose_children_it_cannot_track_and_warns(
     bridge: BridgeService, message: bytes, known: int, reason: str
 ) -> None:
-    bridge.receive(batch_topic("gw1"), message)
+    bridge.receive([(batch_topic("gw1"), message)])
     assert (bridge._counters.appended, len(bridge._devices)) == (1, known)
     assert "some children of device gw1 are not watched" in get_alerts(bridge)
     assert reason in get_alerts(bridge)
 
 
 def test_bridge_refuses_children_under_the_header_of_another_gateway(bridge: BridgeService) -> None:
-    bridge.receive(batch_topic("gw1"), children_message("gw2", 1, ["a"]))
+    bridge.receive([(batch_topic("gw1"), children_message("gw2", 1, ["a"]))])
     assert (bridge._counters.appended, bridge._counters.crossed, len(bridge._devices)) == (0, 1, 0)

@@ -92,15 +92,15 @@ def test_import_under_the_name_of_a_silent_device_is_no_sign_of_life() -> None:
         harness.turn(0)
         bridge, name = harness.bridges[0], harness.devices[0].name
         assert bridge is not None
-        bridge.receive(hello_topic(name), harness.devices[0].connect())
+        bridge.receive([(hello_topic(name), harness.devices[0].connect())])
         seen_at = harness.clock.time_us() / 1e6
         harness.clock.advance(100)
-        bridge.receive(hello_topic(name), encode(make_hello(make_visitor_nonce(), ())))
+        bridge.receive([(hello_topic(name), encode(make_hello(make_visitor_nonce(), ())))])
         for _ in range(2):  # The second one is a duplicate.
-            bridge.receive(batch_topic(name), readings_message(name, 1, function=IMPORTED))
+            bridge.receive([(batch_topic(name), readings_message(name, 1, function=IMPORTED))])
         history = assign_to_child(NewBatch("readings", 3, readings_body(name, 2, 3), IMPORTED), "meter")
         header = {"device": name, "epoch": epoch(), "seq": 2, "rows": 3, "stream": "readings", "function": IMPORTED}
-        bridge.receive(batch_topic(name), wire.encode_batch(history.body, children=True, **header))
+        bridge.receive([(batch_topic(name), wire.encode_batch(history.body, children=True, **header))])
         assert [(device["seen_at"], device["rows"]) for device in bridge._devices.list_all()] == [(seen_at, 3)]
 
 

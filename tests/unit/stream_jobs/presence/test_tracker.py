@@ -73,10 +73,10 @@ def test_report_is_recorded_and_an_undecodable_one_is_not_a_dead_letter() -> Non
     harness.turn(0)
     bridge, device = harness.bridges[0], harness.devices[0]
     assert bridge is not None
-    bridge.receive(report_topic(device.name), encode_report(_report(batches=2, problem="no network")))
-    bridge.receive(report_topic(device.name), b"of another version")
+    bridge.receive([(report_topic(device.name), encode_report(_report(batches=2, problem="no network")))])
+    bridge.receive([(report_topic(device.name), b"of another version")])
     for _ in range(2):
-        bridge.receive(batch_topic(device.name), device.message(1))
+        bridge.receive([(batch_topic(device.name), device.message(1))])
     shown = bridge._devices.status_fields()["devices"]
     harness.close()
     assert [(one["device"], one["problem"], one["backlog_batches"]) for one in shown] == [
