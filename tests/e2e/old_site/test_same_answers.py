@@ -308,10 +308,15 @@ def test_panels_of_declared_counters_have_the_true_yields_despite_glitches(ways,
         assert not any(bar["is_guessed"] for bar in counter["bars"])
 
     has_replacement = start <= start_of(truth.today - REPLACEMENT_AGE * DAY) <= end
+    # Shortly after midnight, no reading has followed the end of yesterday yet.
+    unreported_s = max(0, (end - truth.series[INVERTER, "yield_total"][-1].ts).total_seconds())
     for restarts, panel in zip(YIELDS.values(), totals, strict=True):
         (item,) = panel["values"]
         assert (item["device"], item["use"]["total"]) == (INVERTER, pytest.approx(sum(expected)))
-        assert (item["use"]["unknown_s"] > 0) == (has_replacement and restarts == "never")
+        if has_replacement and restarts == "never":
+            assert item["use"]["unknown_s"] > unreported_s
+        else:
+            assert item["use"]["unknown_s"] == unreported_s
 
 
 def test_other_customer_sees_nothing_of_the_declared_counters(ways):
