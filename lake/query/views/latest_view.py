@@ -103,6 +103,11 @@ def build_candidates(
 
     relations = [summarized]
     rows = f"SELECT {_ROW_LIST} FROM {quote_identifier(summarized.name)} WHERE {where}"  # noqa: S608 - quoted
+    if len(summary_files) > 1:
+        # Any summary would give the same answer. The last one written usually supersedes the most rows.
+        newest = replace(summarized, name=f"{table} newest summary", files=summary_files[:1])
+        relations.append(newest)
+        rows = _drop_superseded(rows, newest.name, where)
     if unsummarized.files or unsummarized.rows is not None:
         relations.append(unsummarized)
         rows += f" UNION ALL {_preselect(unsummarized.name, where)}"
@@ -113,6 +118,15 @@ def build_summary_sql(table: str) -> str:
     """Return a SELECT of the candidates of each device and name in `table`, even if they have no value."""
     candidates = _select_latest(f"({_preselect(table)})")
     return f"{candidates} ORDER BY device, name"
+
+
+def _drop_superseded(rows: str, summary: str, where: str) -> str:
+    """Return the SELECT `rows` without those that a later row in `summary` beats. A join is faster than ordering."""
+    later_rows = f"""SELECT device, name, ts AS later_ts FROM {quote_identifier(summary)}
+        WHERE {where} AND value IS NOT NULL AND unset_clock IS NULL AND NOT {IS_AHEAD_SQL}"""  # noqa: S608 - quoted
+    # A row that is ahead competes only with others that are, and a null compares with nothing.
+    return f"""SELECT earlier.* FROM ({rows}) earlier ANTI JOIN ({later_rows}) later
+        ON earlier.device = later.device AND earlier.name = later.name AND if({IS_AHEAD_SQL}, NULL, ts) < later_ts"""  # noqa: S608
 
 
 def _preselect(table: str, where: str = "true") -> str:

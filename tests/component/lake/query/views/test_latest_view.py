@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import random
 import shutil
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -15,7 +17,9 @@ import lake
 from edgewater.errors import RejectError
 from lake.derived.planner import plan_in_snapshot
 from lake.maintenance import summary_writer
+from lake.query.engine import run_query
 from lake.query.views import wide_range
+from lake.query.views.latest_view import build_candidates
 from lake.query.views.saved_queries import JOB_TABLES, SCHEMA
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.support.faults.lake_keeper import ClockAhead
@@ -88,6 +92,32 @@ def test_appended_row_without_provenance_wins_in_wide_latest_and_minutes(here: l
         change.append("readings", pa.table({"device": ["a"], "name": ["x"], "ts": [START], "value": [2.0]}))
     sql = "SELECT x, value, last FROM wide, latest, readings_1m"
     assert here.query(sql).dicts() == [{"x": 2, "value": 2, "last": 2}]
+
+
+def query_candidates(opened: lake.Lake) -> list[dict[str, Any]]:
+    snapshot = opened.snapshot()
+    relations, select = build_candidates(snapshot, "readings", snapshot.files("readings"))
+    return run_query(relations, f"FROM ({select}) ORDER BY ALL", is_checked=True).dicts()
+
+
+def test_summaries_have_the_same_candidates_as_their_files(here: lake.Lake, seed: int) -> None:
+    """The fields have so few values that the newest summary has every kind of row beside every kind of older one."""
+    choices = random.Random(seed)
+    times = [None, *(START + timedelta(seconds=second) for second in (0, 1, 2, 100, 200))]
+    options = {"ts": times, "received_at": times, "value": [1, 2, None], "unset_clock": [None, "boot"], "seq": [1, 2]}
+    for _ in range(3):
+        rows = []
+        for device, name in itertools.product([None, *"abcd"], map(str, range(200))):
+            for _ in range(choices.randrange(3)):
+                fields = {column: choices.choice(values) for column, values in options.items()}
+                rows += [reading(0, 0, device=device, name=name) | fields] * summary_writer.SHRINKAGE_MIN
+        here.commit({"readings": pa.Table.from_pylist(rows, READINGS)})
+    expected = query_candidates(here)
+
+    here.maintain()
+
+    assert len(here.snapshot().summaries("readings")) == 3
+    assert query_candidates(here) == expected
 
 
 def test_old_file_with_a_summary_is_not_read(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
