@@ -121,12 +121,15 @@ def build_summary_sql(table: str) -> str:
 
 
 def _drop_superseded(rows: str, summary: str, where: str) -> str:
-    """Return the SELECT `rows` without those that a later row in `summary` beats. A join is faster than ordering."""
+    """Return the SELECT `rows` without those that a later row in `summary` beats. A join is faster than ordering.
+
+    A row that is ahead stays, because it competes only with others that are.
+    """
     later_rows = f"""SELECT device, name, ts AS later_ts FROM {quote_identifier(summary)}
         WHERE {where} AND value IS NOT NULL AND unset_clock IS NULL AND NOT {IS_AHEAD_SQL}"""  # noqa: S608 - quoted
-    # A row that is ahead competes only with others that are, and a null compares with nothing.
-    return f"""SELECT earlier.* FROM ({rows}) earlier ANTI JOIN ({later_rows}) later
-        ON earlier.device = later.device AND earlier.name = later.name AND if({IS_AHEAD_SQL}, NULL, ts) < later_ts"""  # noqa: S608
+    # DuckDB would pass a filter on the device to only one side of an ANTI JOIN.
+    return f"""SELECT {_ROW_LIST} FROM ({rows}) LEFT JOIN ({later_rows}) USING (device, name)
+        WHERE {IS_AHEAD_SQL} OR (ts < later_ts) IS NOT TRUE"""  # noqa: S608 - constants
 
 
 def _preselect(table: str, where: str = "true") -> str:
