@@ -13,7 +13,8 @@ from edgewater.limits import KIB
 
 __all__ = ["READ_PAUSE_S", "RoundSchedule"]
 
-READ_PAUSE_S = 0.01
+READ_PAUSE_S = 0.03
+"""Three reads fit into the longer linger of the producer, and the append follows soon after the last."""
 PERIOD_S = 1.0
 FLEET_DEVICES = 32
 """Rounds start when this many devices are acknowledged in one period."""

@@ -31,7 +31,7 @@ from .kafka_python_internals import (
 __all__ = ["AppendCallback", "KeyedValue", "LogProducer", "Producer", "RunCallback"]
 
 _PRODUCER_BATCH_BYTES = 512 * limits.KIB
-_BACKLOG_LINGER_S = 0.1
+_BACKLOG_LINGER_S = 0.075
 
 AppendCallback = Callable[[int, int, Exception | None], None]
 """Like `RunCallback` for a single record: receives (offset, append time in ms, error)."""
