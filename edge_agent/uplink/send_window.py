@@ -6,7 +6,7 @@ the message that asks a bridge for the acknowledged seq of each epoch. Each conn
 - After connecting, send a hello. When an epoch's acknowledged seq arrives, resume sending from the next seq.
 - If an epoch makes no progress for `stall_s` (doubling up to STALL_MAX_S, with jitter), send another hello. The
   timer starts at the PUBACK of its oldest message. Resend only if the response shows no progress either.
-- If a bridge that has just been assigned the shard sends an invitation, send another hello immediately.
+- If a bridge that has just connected or been assigned the shard sends an invitation, send another hello immediately.
 
 A hello also lists drained epochs that are about to be closed, so that a bridge whose log was truncated learns what it
 lost. A new epoch of which nothing was ever sent needs no response of its own, because its acknowledged seq is 0.
@@ -282,7 +282,7 @@ class SendWindow:
             self._release_in_flight(session.in_flight.popleft())
 
     def on_invitation(self, now_s: float) -> Hello | None:
-        """Return a hello for a bridge that has just been assigned this device's shard, or None if one was just sent."""
+        """Return a hello for the bridge that has invited this device, or None if one was just sent."""
         if self._nonce is None or now_s < self._invited_at_s + INVITED_INTERVAL_S:
             return None
 

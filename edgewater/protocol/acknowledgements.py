@@ -5,8 +5,8 @@
 - Acknowledgement (bridge to device) is sent in reply to a hello and after each flush. It has the same nonce and, for
   each epoch, the highest seq up to which every batch is durable in the log or skipped. Only this message lets the
   device delete batches. The device ignores it if the nonce differs, and ignores a seq lower than one it already has.
-- An invitation is an Acknowledgement with INVITATION as its nonce and no epochs. A bridge that has just claimed the
-  device's shard sends it to request a hello, so that the device need not wait for its stall timer.
+- An invitation is an Acknowledgement with INVITATION as its nonce and no epochs. A bridge that has just connected or
+  claimed the device's shard sends it to request a hello, so that the device need not wait for its stall timer.
 
 Any message may be lost, duplicated or delayed. The device's stall timer then sends another hello.
 

@@ -43,6 +43,7 @@ class BrokerPool:
             sources = range(first, first + len(self._shard_ranges))
             self._brokers.append([connect(url, self._make_receiver(source), log) for source in sources])
             self._connections += self._brokers[-1]
+        self._seen_connects = [0] * len(self._connections)
         self._first = 0
         self.source = 0
         """The index of the connection that delivered the messages which the receiver is handling."""
@@ -85,6 +86,15 @@ class BrokerPool:
                 link = f"MQTT broker {connection.name}"
                 failures[link] = max(connection.failed_for_s, failures.get(link, 0.0))
         return failures
+
+    def take_connected_shards(self) -> set[int]:
+        """Return the shards that belong to the connections which have been made since the last call."""
+        shards: set[int] = set()
+        for source, connection in enumerate(self._connections):
+            if connection.connects != self._seen_connects[source]:
+                self._seen_connects[source] = connection.connects
+                shards.update(self._shard_ranges[source % len(self._shard_ranges)])
+        return shards
 
     def status_fields(self) -> list[BrokerEntry]:
         """Return each broker's entry for the status file."""

@@ -49,7 +49,7 @@ class BridgeCounters:
     """Records read back from the log: those of other writers, and those whose append result was lost."""
     acknowledgements: int = 0
     invitations: int = 0
-    """Hello requests sent to the devices of newly assigned shards."""
+    """Hello requests sent to devices after a connect, or after the assignment of their shard."""
     checkpoints: int = 0
     reloads: int = 0
 

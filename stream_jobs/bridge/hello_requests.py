@@ -1,6 +1,7 @@
-"""Ask the devices of newly assigned shards to send a hello, so that they need not wait for their stall timers.
+"""Ask devices to send a hello, so that they need not wait for their stall timers.
 
-This is only an optimization: a device that misses the request sends a hello by itself later.
+A bridge asks when it is assigned their shard, and whenever it connects to a broker. A device that misses the request
+sends a hello by itself later.
 
 Limits: PER_TICK requests are sent at a time, so that the bridge can keep up with the resulting hellos. The device names
 of only one shard are in memory at a time.

@@ -28,6 +28,11 @@ class _FakeBrokerPool:
 
     def __init__(self, send: Callable[[tuple[str, bytes]], None]) -> None:
         self._send = send
+        self.connected_shards: set[int] = set()
+
+    def take_connected_shards(self) -> set[int]:
+        shards, self.connected_shards = self.connected_shards, set()
+        return shards
 
     def measure_failures(self) -> dict[str, float]:
         return {}

@@ -145,6 +145,20 @@ def test_trimmed_log_raises_no_alert_at_a_reconnect_or_a_takeover(takeover: Take
     assert takeover.standby._counters.status_fields()["alarm_count"] == 0
 
 
+@pytest.mark.parametrize(("index", "is_invited"), [(0, True), (1, False)], ids=["active", "standby"])
+def test_bridge_that_reconnects_invites_only_its_own_devices(takeover: Takeover, index: int, is_invited: bool) -> None:
+    takeover.send(3)
+    takeover.take_over()
+    takeover.assign(1, frozenset())
+    takeover.assign(0, ALL)
+    takeover.send(3)
+    takeover.harness.to_devices.clear()
+
+    takeover.harness.bridges[index]._mqtt.connected_shards = set(ALL)
+    takeover.harness.turn(index)
+    assert takeover.is_device_invited() == is_invited
+
+
 def test_takeover_during_an_outage_catches_up_when_the_log_is_back(takeover: Takeover) -> None:
     takeover.send(60)
     takeover.standby._bridge_log._schedule_retry(OSError("the log is down"))

@@ -153,6 +153,18 @@ def test_broker_is_connected_only_while_all_its_connections_are() -> None:
     assert not bench.brokers.connected
 
 
+def test_each_connect_reports_the_shards_of_its_connection_once() -> None:
+    bench = PoolHarness(50)
+    assert bench.brokers.take_connected_shards() == set(range(256))
+    assert bench.brokers.take_connected_shards() == set()
+
+    bench.brokers.subscribe(range(256))
+    connection = bench.connections[20]
+    connection.connects += 1
+    assert sorted(shard_filters(bench.brokers.take_connected_shards())) == sorted(connection.filters)
+    assert bench.brokers.take_connected_shards() == set()
+
+
 def test_messages_to_a_device_use_the_connection_that_has_its_shard() -> None:
     bench = PoolHarness(50)
     bench.brokers.subscribe({100})
