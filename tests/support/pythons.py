@@ -2,7 +2,7 @@
 
 The program gets the same command line (also in /proc), environment, directory, session and open files as after `exec`,
 and it exits as the interpreter would. It starts its own Python children in the same way. A process with threads uses a
-real `exec`, because a lock held by another thread would stay locked in the child.
+real `exec`, because a lock held by another thread would stay locked in the child. So does a child with LD_PRELOAD.
 """
 
 from __future__ import annotations
@@ -159,7 +159,11 @@ def _fork_exec(
 ) -> int:
     """Replace the function that `subprocess.Popen` calls to start a process, avoiding `exec` where possible."""
     words = [os.fsdecode(word) for word in command]
-    if not runs_python(words) or len(os.listdir("/proc/self/task")) > 1 or more[10] != -1:
+    environment = (
+        os.environ if variables is None else dict(os.fsdecode(variable).split("=", 1) for variable in variables)
+    )
+    has_threads = len(os.listdir("/proc/self/task")) > 1
+    if not runs_python(words) or has_threads or "LD_PRELOAD" in environment or more[10] != -1:
         return _exec(command, programs, close, pass_fds, directory, variables, *more)
     sys.stdout.flush()
     sys.stderr.flush()
@@ -173,9 +177,6 @@ def _fork_exec(
             more[15]()
         _drop_exit_handlers()
         gc.freeze()
-        environment = (
-            os.environ if variables is None else dict(os.fsdecode(variable).split("=", 1) for variable in variables)
-        )
     except BaseException:  # noqa: BLE001 - two processes must not go on from here
         traceback.print_exc()
         os._exit(255)

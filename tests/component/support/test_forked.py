@@ -41,6 +41,12 @@ def test_forked_program_and_its_child_see_the_same_inputs_as_executed_ones(tmp_p
     assert "['PID'] in FOLDER yes __main__" in forked.stdout
 
 
+def test_child_of_a_forked_program_gets_its_preloaded_library() -> None:
+    child = [sys.executable, "-c", "print(open('/proc/self/maps').read())"]
+    code = f"import subprocess; subprocess.run({child!r}, env={{'LD_PRELOAD': 'libBrokenLocale.so.1'}}, check=True)"
+    assert "libBrokenLocale" in run([sys.executable, "-c", code]).stdout
+
+
 @pytest.mark.parametrize(
     ("code", "status"),
     [
