@@ -106,6 +106,7 @@ def test_random_queries_in_kolkata_match_plain_duckdb(tmp_path: Path, seed: int,
 
 
 @pytest.mark.extended
+@pytest.mark.timeout(1200)  # Each query reads its files from a server in Python.
 @pytest.mark.parametrize(
     "state",
     ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view", "summarized_files"],
