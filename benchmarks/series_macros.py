@@ -96,9 +96,10 @@ def main() -> None:
     parser.add_argument("--release", default="a9dbad88", help="the commit with which this code is compared")
     parser.add_argument("--years", type=int, default=8, help="the age of the older lake")
     parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--quick", action="store_true", help="small lakes, to see that it works")
+    parser.add_argument("--quick", action="store_true", help="small lakes and one window, to see that it works")
     arguments = parser.parse_args()
     young_months, old_months, runs = (1, 2, 1) if arguments.quick else (6, 12 * arguments.years, arguments.runs)
+    windows = WINDOWS[:1] if arguments.quick else WINDOWS
 
     with tempfile.TemporaryDirectory() as folder:
         young = write_lake(Path(folder, "young"), young_months)
@@ -106,10 +107,10 @@ def main() -> None:
         print(row(f"all of {young_months} months", "CPU s", f"{arguments.release}, CPU s", "ratio"))
         print(row(*["---"] * 4))
         for macro in ("resample", "time_weighted_avg"):
-            for window in WINDOWS:
+            for window in windows:
                 compare(macro, f"readings, {window}", versions, runs)
         for counter in COUNTERS:
-            for window in WINDOWS[:2]:
+            for window in windows[:2]:
                 compare("counter_increase", f"{counter}, {window}", versions, runs)
 
         ages = [(ROOT, write_lake(Path(folder, "old"), old_months)), (ROOT, young)]
