@@ -61,7 +61,8 @@ def run_console(
     """
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
-    _lower_cpu_priority()
+    os.nice(_NICE)
+    _set_session_nice(_NICE)
     start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
@@ -74,12 +75,11 @@ def run_console(
         return asyncio.run(serving)
 
 
-def _lower_cpu_priority() -> None:
-    os.nice(_NICE)
+def _set_session_nice(nice: int) -> None:
     # Linux divides CPU time among sessions first (autogroups), and each service of `edgewater up` has its own session.
     if os.getsid(0) == os.getpid():
         with contextlib.suppress(OSError):
-            Path("/proc/self/autogroup").write_text(str(_NICE))
+            Path("/proc/self/autogroup").write_text(str(nice))
 
 
 async def _serve(
@@ -122,6 +122,7 @@ async def _serve(
         )
 
     def stop() -> None:
+        _set_session_nice(0)  # On a busy machine, it would otherwise be killed before it has had the time to stop.
         console.ending.set()
         server.should_exit = True
 
