@@ -2,9 +2,9 @@
 
 kafka-python would retry for its whole timeout and then not give the reason. With TLS, the probe sends one ApiVersions
 request, because a server reports a rejected certificate only then. Without TLS it sends nothing. No probe sends a
-password.
+password. The embedded log warns of requests that it does not know, so no probe sends one to a server that is only slow.
 
-Limits: one connection per server, with CONNECT_TIMEOUT_S to connect and TLS_TIMEOUT_S for each step of TLS.
+Limits: at most two connections per server, with CONNECT_TIMEOUT_S to connect and TLS_TIMEOUT_S for each step of TLS.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import socket
 import ssl
 import struct
 from collections.abc import Sequence
+from typing import BinaryIO
 
 from edgewater.errors import RetryError, SettingsError, redact_url
 from edgewater.system.network.listen_addresses import format_host_port
@@ -37,7 +38,8 @@ _API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
 """An ApiVersions request: length, API key 18, version 0, correlation id, and no client id."""
 _SASL_HANDSHAKE = bytes.fromhex("0000000d 0011 0001 00000001 ffff 0001 3f")
 """A SaslHandshake request (API key 17, version 1) for the mechanism "?". The refusal lists those that are enabled."""
-_HANDSHAKE_RESPONSE_BYTES_MAX = 4096
+_SASL_HANDSHAKE_KEY = 17
+_RESPONSE_BYTES_MAX = 4096
 _MECHANISM = re.compile(rb"\x00[\x01-\x14]([A-Z0-9_-]+)")
 _ADDRESS = re.compile(r"\[?([^\s/@\[\]]+?)\]?:([0-9]{1,5})")
 
@@ -151,7 +153,7 @@ def server_uses_tls(connection: KafkaConnection) -> bool:
     # Verification is off because no data is sent or trusted. This only detects the protocol.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    for address in _parse_addresses(connection):
+    for address in filter(_refuses_plaintext, _parse_addresses(connection)):
         try:
             plain = socket.create_connection(address, timeout=CONNECT_TIMEOUT_S)
             start_tls(plain, context, address[0], CONNECT_TIMEOUT_S).close()
@@ -165,6 +167,16 @@ def server_uses_tls(connection: KafkaConnection) -> bool:
     return False
 
 
+def _refuses_plaintext(address: Address) -> bool:
+    """Return True if the server ends the connection at a plaintext request, or answers in another protocol."""
+    try:
+        with socket.create_connection(address, timeout=CONNECT_TIMEOUT_S) as plain:
+            plain.sendall(_API_VERSIONS)
+            return plain.recv(1) != b"\0"  # A response begins with the highest byte of its length.
+    except OSError as error:
+        return isinstance(error, ConnectionResetError)
+
+
 def fetch_sasl_mechanisms(connection: KafkaConnection, context: ssl.SSLContext | None) -> list[str]:
     """Return the SASL mechanisms of the first server that answers. The list is empty if none uses SASL or answers."""
     for address in _parse_addresses(connection):
@@ -172,10 +184,16 @@ def fetch_sasl_mechanisms(connection: KafkaConnection, context: ssl.SSLContext |
             stream = stack.enter_context(socket.create_connection(address, timeout=CONNECT_TIMEOUT_S))
             if context is not None:
                 stream = stack.enter_context(start_tls(stream, context, address[0], TLS_TIMEOUT_S))
-            stream.sendall(_SASL_HANDSHAKE)
             reader = stack.enter_context(stream.makefile("rb"))
-            (length,) = struct.unpack(">I", reader.read(4))
-            response = reader.read(min(length, _HANDSHAKE_RESPONSE_BYTES_MAX))
-            # The names follow the correlation id, the error code and their count.
-            return sorted(name.decode() for name in _MECHANISM.findall(response[10:]))
+            stream.sendall(_API_VERSIONS)
+            if all(key != _SASL_HANDSHAKE_KEY for key, _, _ in struct.iter_unpack(">hhh", _read_items(reader))):
+                return []
+            stream.sendall(_SASL_HANDSHAKE)
+            return sorted(name.decode() for name in _MECHANISM.findall(_read_items(reader)))
     return []
+
+
+def _read_items(reader: BinaryIO) -> bytes:
+    """Read a response that is a list, and return what follows its correlation id, error code and count."""
+    (length,) = struct.unpack(">I", reader.read(4))
+    return reader.read(min(length, _RESPONSE_BYTES_MAX))[10:]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import socket
 import struct
 from collections.abc import Iterator
@@ -14,6 +15,11 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTopic
 from kafka.errors import KafkaError, MessageSizeTooLargeError, TopicAlreadyExistsError
 
+from edgewater.errors import RetryError
+from edgewater_server.log_server.client_violations import ViolationKind
+from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka_client.reachability import fetch_sasl_mechanisms
+from stream_jobs.kafka_connection import KafkaConnection
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
@@ -202,6 +208,31 @@ def test_log_closes_and_counts_malformed_connections_and_serves_the_others(
             assert connection.recv(1) == b""
     assert admin.list_topics() is not None
     until(lambda: log.status()["requests_malformed"] >= 3, what="the counter")
+
+
+def read_violations(log: LogServer) -> dict[str, int]:
+    """Return the counters that are not zero, after the log has handled all earlier connections."""
+    KafkaAdminClient(bootstrap_servers=log.bootstrap).close()
+    status = log.fresh_status()
+    return {kind.counter: status[kind.counter] for kind in ViolationKind if status[kind.counter]}
+
+
+def test_service_that_connects_to_a_stalled_log_causes_no_warning(tmp_path: Path) -> None:
+    with LogServer(tmp_path) as stalled:
+        stalled.product.signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(RetryError, match="connecting to the log"):
+                LogClient(stalled.bootstrap)
+        finally:
+            stalled.product.signal(signal.SIGCONT)
+        assert read_violations(stalled) == {}
+
+
+def test_question_for_sasl_mechanisms_causes_no_warning(tmp_path: Path) -> None:
+    """A service asks it if the log stalls after its first answer."""
+    with LogServer(tmp_path) as server:
+        assert fetch_sasl_mechanisms(KafkaConnection(bootstrap_servers=server.bootstrap), None) == []
+        assert read_violations(server) == {}
 
 
 def test_second_log_on_the_same_directory_exits_and_names_the_owner(log: LogServer) -> None:
