@@ -13,6 +13,7 @@ import pytest
 
 import lake
 from edgewater_server.stack.kept_versions import KEPT_FILE
+from lake.stores.paths import IDENTITY
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.running_stack import RunningStack
@@ -204,6 +205,10 @@ def test_rows_arrive_while_the_alarms_are_still_starting(site: Site) -> None:
     site.save({"slow.py": receiver, "site.toml": PROJECT + RULES + '[to.slow]\npython = "slow.py:send"\n'})
 
     site.up.product.start()
-    until((site.up.directory / "run" / "agent-pi.json").exists, what="the agent")
+    until((site.up.directory / "lake" / IDENTITY).exists, what="the lake")
     until(lambda: site.count(1), what="a row")
     assert site.read_status("up")["state"] == "starting"
+
+    # A service that is still blocked would outlive the killed stack.
+    (site.folder / "gate").write_text("")
+    site.wait_for_line("Edgewater is running")
