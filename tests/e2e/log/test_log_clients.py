@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import socket
 import struct
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ from edgewater_server.log_server.client_violations import ViolationKind
 from stream_jobs.kafka_client import LogClient
 from stream_jobs.kafka_client.reachability import fetch_sasl_mechanisms
 from stream_jobs.kafka_connection import KafkaConnection
+from tests.support.faults.breakable_plant import suspend
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 
@@ -219,17 +219,13 @@ def read_violations(log: LogServer) -> dict[str, int]:
 
 def test_service_that_connects_to_a_stalled_log_causes_no_warning(tmp_path: Path) -> None:
     with LogServer(tmp_path) as stalled:
-        stalled.product.signal(signal.SIGSTOP)
-        try:
-            with pytest.raises(RetryError, match="connecting to the log"):
-                LogClient(stalled.bootstrap)
-        finally:
-            stalled.product.signal(signal.SIGCONT)
+        with suspend(stalled.directory, "log"), pytest.raises(RetryError, match="connecting to the log"):
+            LogClient(stalled.bootstrap)
         assert read_violations(stalled) == {}
 
 
 def test_question_for_sasl_mechanisms_causes_no_warning(tmp_path: Path) -> None:
-    """A service asks it if the log stalls after its first answer."""
+    """A service asks this question when the log stalls after its first answer."""
     with LogServer(tmp_path) as server:
         assert fetch_sasl_mechanisms(KafkaConnection(bootstrap_servers=server.bootstrap), None) == []
         assert read_violations(server) == {}
