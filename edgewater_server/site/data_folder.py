@@ -30,6 +30,7 @@ _OWN_ENTRIES = (
     f"{BEFORE_MIGRATION}/",
     "broker/",
     "ca/",
+    "cluster/",
     "console/",
     "console-had-users",
     "console-limited-users*",
