@@ -107,6 +107,8 @@ class CertificateGrant(msgspec.Struct, omit_defaults=True):
     """The CA's time, in the response to GET /authorities. Earlier releases send none."""
     unsure: bool = False
     """Whether neither a battery nor a time service vouches for `time_us`, so that the client should ask again soon."""
+    standby_brokers: tuple[str, ...] = ()
+    """The HOST:PORT of the brokers on a cluster's further hosts. Each response to a certificate's holder has all."""
 
 
 class TimeAnswer(NamedTuple):
