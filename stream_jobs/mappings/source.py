@@ -7,7 +7,7 @@ from __future__ import annotations
 import enum
 import math
 import select
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -113,7 +113,7 @@ class MappingSource:
         """Close the inputs that are drained or past the deadline, and start new ones."""
 
     def keep_connected(self, now_s: float, *, is_cut_off: bool) -> None:
-        """Connect for the roles just elected. A service that `is_cut_off` from its partner opens no connection."""
+        """Connect for the roles just elected. A service that `is_cut_off` opens none that a partner may have."""
 
     def is_steady(self) -> bool:
         """Return True if nothing waits for the next tick."""
@@ -184,8 +184,8 @@ class MappingSource:
     def describe_input(self, mapping: Mapping) -> SourceInput:
         raise NotImplementedError
 
-    def check_links(self, *, has_partner: bool) -> set[str]:
-        """Return the `SourceInput.links` that do not work."""
+    def check_links(self, elected: Collection[str], *, has_partner: bool) -> set[str]:
+        """Return the `SourceInput.links` of the `elected` mappings that do not work."""
         return set()
 
     def follow_owner(self, name: str, sessions: dict[str, SubscriptionRecord]) -> None:

@@ -29,6 +29,7 @@ from edgewater.limits import MIB
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.kafka_client import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 from stream_jobs.kafka_client.access_check import AccessChecker
 from stream_jobs.mappings.definition.rules import Mapping
@@ -218,7 +219,7 @@ class KafkaMapping:
             self._source,
             self.mapping.kafka,
             group,
-            client_id=f"edgewater-{self._settings.name}",
+            client_id=f"edgewater-{qualify_name(self._settings.name)}",
             timeout_s=self._settings.log_timeout_s,
         )
 

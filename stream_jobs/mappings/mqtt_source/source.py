@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import math
 import select
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from edgewater.limits import KIB
 from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
@@ -20,6 +20,7 @@ from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.mappings.placement import is_in_cluster, refuse_mixed_brokers
 from stream_jobs.mappings.source import MappingSource, Role, SourceContext, SourceInput, Turn, combine_states
 from stream_jobs.mappings.subscription_record import SubscriptionRecord
 from stream_jobs.mappings.writing.append_queue import EncodedRecord
@@ -52,6 +53,8 @@ class MqttSource(MappingSource):
         self._skipped = SkippedMessages(context.alert)
         self._links = LinkChecks(context.settings)
         self._access = AccessChecks(context.settings)
+        self._is_in_cluster = is_in_cluster()
+        self._elected: Collection[str] = ()
         self._turn_bytes = 0
         self._had_capacity_at_s = context.clock.monotonic_s()
 
@@ -61,6 +64,8 @@ class MqttSource(MappingSource):
         return parse_broker_urls(mapping.mqtt or self._context.settings.mqtt)
 
     def prepare(self, mappings: Sequence[Mapping]) -> None:
+        if self._is_in_cluster:
+            refuse_mixed_brokers(mappings, self._context.settings.mqtt, self._context.settings.embedded_mqtt)
         if any(parse_mqtt_url(url).tls for mapping in mappings for url in self._list_urls(mapping)):
             get_service_context(self._context.settings.identity, MQTT_SERVICE)  # This loads the certificate.
 
@@ -131,7 +136,8 @@ class MqttSource(MappingSource):
             connection = session.connection
             if session.role is not Role.OWNER and not connection.connected:
                 continue
-            may_use = connection.connected if is_cut_off else not self._is_waiting(session)
+            is_shared = session.mapping.name in self._elected or session in self._leaving
+            may_use = connection.connected if is_cut_off and is_shared else not self._is_waiting(session)
             if now_s - self._had_capacity_at_s > PAUSE_AFTER_S:
                 connection.pause()
             elif may_use:
@@ -317,9 +323,11 @@ class MqttSource(MappingSource):
             sessions={session.connection.name: session.shared_record for session in sessions},
         )
 
-    def check_links(self, *, has_partner: bool) -> set[str]:
-        is_standby = any(session.role is Role.STANDBY for session in self.sessions)
-        return self._links.check(self.sessions, has_partner=has_partner or is_standby)
+    def check_links(self, elected: Collection[str], *, has_partner: bool) -> set[str]:
+        self._elected = elected
+        sessions = [session for session in self.sessions if session.mapping.name in elected]
+        is_standby = any(session.role is Role.STANDBY for session in sessions)
+        return self._links.check(sessions, has_partner=has_partner or is_standby)
 
     def follow_owner(self, name: str, sessions: dict[str, SubscriptionRecord]) -> None:
         for session in self._by_mapping[name]:

@@ -33,6 +33,11 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     source_ids: tuple[str, ...] = ()
     """See `source_ids.py`. Version 0.4 sends none, and drops those of all members while it leads the group."""
 
+    @property
+    def knows_sessions(self) -> bool:
+        """False until the service has subscribed at its MQTT brokers, or has followed an owner that has."""
+        return not self.sessions or any(record.filters for record in self.sessions.values())
+
     def competes_with(self, other: Claim) -> bool:
         if {self.name, *self.former_names}.isdisjoint((other.name, *other.former_names)):
             return False
@@ -88,7 +93,7 @@ def elect_owners(offers: Mapping[str, Offer]) -> Election:
     return Election(dict(offers), owners)
 
 
-def _rank_candidate(offers: Mapping[str, Offer], member: str, claim: Claim) -> tuple[bool, int, int, str]:
+def _rank_candidate(offers: Mapping[str, Offer], member: str, claim: Claim) -> tuple[bool, int, int, bool, str]:
     """Return a key that sorts the best candidate first."""
     reports = {}
     for name, other in offers.items():
@@ -101,7 +106,7 @@ def _rank_candidate(offers: Mapping[str, Offer], member: str, claim: Claim) -> t
     owned_count = len(related.intersection(offer.owned))
     # A member that was cut off still takes itself for the owner, but in an older generation.
     owned_in = offer.generation if owned_count else -1
-    return must_yield, -owned_in, -owned_count, member
+    return must_yield, -owned_in, -owned_count, not claim.knows_sessions, member
 
 
 def _restrict_report(report: LinkReport, links: tuple[str, ...]) -> LinkReport:

@@ -19,6 +19,7 @@ import msgspec
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.topics import LOG_SHARDS
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import Assignor, GroupMembership, MemberSettings
 from stream_jobs.kafka_client.acls import MAPPINGS_GROUP
@@ -51,7 +52,7 @@ class MappingGroup:
         self._waiting_since_s = 0.0
         self._all_back_by_s = 0.0
         self.member = _choose_member_name(settings)
-        self.offer = Offer(settings.name)
+        self.offer = Offer(qualify_name(settings.name))
         self.election: Election | None = None
         self.generation = 0
         self.problem = ""
@@ -115,7 +116,7 @@ class MappingGroup:
         self.close()
         settings = MemberSettings(
             connection=self._settings.log_connection,
-            client_id=f"edgewater-{self._settings.name}",
+            client_id=f"edgewater-{qualify_name(self._settings.name)}",
             group=MAPPINGS_GROUP,
             topic=LOG_SHARDS,
             name=self.member,
@@ -178,7 +179,7 @@ def _choose_member_name(settings: MappingSettings) -> str:
     """Return a name that survives a restart, so that a killed service need not wait for its own session to time out."""
     if not settings.run_dir:
         return secrets.token_hex(8)
-    place = (socket.gethostname(), os.path.abspath(settings.run_dir), settings.name)
+    place = (socket.gethostname(), os.path.abspath(settings.run_dir), qualify_name(settings.name))
     return hashlib.sha256(repr(place).encode()).hexdigest()[:16]
 
 

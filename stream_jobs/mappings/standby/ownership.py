@@ -7,20 +7,24 @@ another owner connects. Any other mapping keeps running when the log is lost.
 A standby follows the owner's record of each session, so it continues with the same client id, removes earlier filters,
 and notices if the broker has lost the session.
 
-Under `edgewater up`, only the mappings of Kafka are elected. Its broker is its own, and an equal address or token does
-not prove that another site has the same source. Without such a mapping, it does not join the group.
+A lone `edgewater up` elects only the mappings of Kafka. Its broker is its own, and an equal address or token does not
+prove that another site has the same source. The hosts of a cluster also elect those of outside brokers; see
+`placement.py`. A service without an elected mapping does not join the group.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import time
 from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.notices import Notice
+from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.placement import Placement, is_in_cluster, place_mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.sources import MappingSources
@@ -36,6 +40,9 @@ __all__ = ["MappingOwnership"]
 
 _log = logging.getLogger(__name__)
 
+FIRST_OWNER_WAIT_S = 60.0
+"""How long a further host leaves a session that it does not know to the first host, which may not have joined yet."""
+
 
 class MappingOwnership:
     """The roles of one service. Only its main loop calls these methods."""
@@ -44,6 +51,14 @@ class MappingOwnership:
         self._settings = settings
         self._sources = sources
         self._is_under_up = bool(get_stack_id())
+        self._is_in_cluster = is_in_cluster()
+        self._host = get_host_name()
+        self._service = qualify_name(settings.name)
+        self._placements: dict[str, Placement] = {}
+        """The placement of each mapping in a cluster. Without a cluster, it is empty."""
+        self._placed: list[Mapping] = []
+        self._unknown_since_s: dict[str, float] = {}
+        """When a further host began to offer each mapping whose sessions it does not know."""
         self._links = MappingLinks()
         self._watchdog = LinkWatchdog(self._links.measure_failures)
         self._group = MappingGroup(settings, self._watchdog)
@@ -60,26 +75,28 @@ class MappingOwnership:
     @property
     def may_share_sessions(self) -> bool:
         """Return True if another mapping service may take over this one's MQTT sessions."""
-        return self.has_had_partner and not self._is_under_up
+        return self._is_in_cluster or (self.has_had_partner and not self._is_under_up)
 
     def tick(self, *, is_log_ready: bool) -> None:
         """Follow the group, and start or stop the sources whose role has changed."""
         sources = self._sources
+        self._place_mappings()
+        elected = {mapping.name for mapping in sources.mappings if self._is_elected(mapping)}
         failing_links = set[str]()
-        if not self._is_under_up:  # A mapping of Kafka has no links of its own.
-            for source in sources:
-                failing_links |= source.check_links(has_partner=bool(self._partners))
+        for source in sources:
+            failing_links |= source.check_links(elected, has_partner=bool(self._partners))
         self._links.tick(failing_links, is_log_ready=is_log_ready)
         if self._partners and not self._group.is_confirmed:
             # Otherwise an outage for all would make the owner yield to whichever service recovers first.
             self._links.restart_timers()
         if not is_log_ready and not self.has_had_partner:
             # Nobody can be asked. A service with a name of its own may be a new standby, so it has to wait.
-            self._assumes_no_partner = self._settings.name == NAME_DEFAULT
+            self._assumes_no_partner = self._settings.name == NAME_DEFAULT and not self._is_in_cluster
 
         all_claims = {mapping.name: self._make_claim(mapping) for mapping in sources.mappings}
         self.source_ids = {name: claim.source_ids for name, claim in all_claims.items()}
-        claims = tuple(all_claims[mapping.name] for mapping in sources.mappings if self._is_elected(mapping))
+        claims = tuple(claim for name, claim in all_claims.items() if name in elected)
+        self._time_unknown_sessions(claims, is_log_ready=is_log_ready)
         self._update_offer(claims)
         self._group.tick(is_log_ready=is_log_ready)
         self._partners = self._group.list_partners()
@@ -92,7 +109,8 @@ class MappingOwnership:
         for name, role in roles.items():
             if role is not sources.get_role(name) and (self._partners or sources.get_role(name) is Role.STANDBY):
                 _log.info("mapping %s: the role of this service is now %s", name, role.value)
-        sources.set_roles(dict.fromkeys(all_claims, Role.OWNER) | roles)
+        fixed_roles = {name: Role.STANDBY if self._is_left_to_first(name) else Role.OWNER for name in all_claims}
+        sources.set_roles(fixed_roles | roles)
         for claim in claims:
             self._follow_sessions(claim)
         if not self._is_under_up:
@@ -102,8 +120,42 @@ class MappingOwnership:
         """Hand over. Call this after the sources are closed."""
         self._group.close()
 
+    def _place_mappings(self) -> None:
+        if self._is_in_cluster and (mappings := self._sources.mappings) != self._placed:
+            urls = self._settings.mqtt, self._settings.embedded_mqtt
+            self._placements = {mapping.name: place_mapping(mapping, *urls) for mapping in mappings}
+            self._placed = mappings
+
+    def _is_left_to_first(self, name: str) -> bool:
+        return self._host != FIRST_HOST and self._placements[name] is Placement.FIRST_HOST
+
     def _is_elected(self, mapping: Mapping) -> bool:
-        return not self._is_under_up or mapping.source_kind == "kafka"
+        if self._is_left_to_first(mapping.name):
+            return False
+        if not self._is_under_up or mapping.source_kind == "kafka":
+            return True
+        return self._placements.get(mapping.name) is Placement.ELECTED
+
+    def _time_unknown_sessions(self, claims: tuple[Claim, ...], *, is_log_ready: bool) -> None:
+        if self._host == FIRST_HOST:
+            return
+        now_s = time.monotonic()
+        earlier = self._unknown_since_s if is_log_ready else {}
+        names = [claim.name for claim in claims if not claim.knows_sessions]
+        self._unknown_since_s = {name: earlier.get(name, now_s) for name in names}
+
+    def _awaits_first_owner(self, claim: Claim) -> bool:
+        """Return True if the first host may still hold the mapping's session, as it did before there was a cluster."""
+        since_s = self._unknown_since_s.get(claim.name)
+        if since_s is None or time.monotonic() - since_s >= FIRST_OWNER_WAIT_S:
+            return False
+        # Another new host is no better informed. The first host's service has an unqualified name.
+        informed = [
+            rival.knows_sessions or offer.service == self._settings.name
+            for offer in self._partners.values()
+            if (rival := offer.find_rival(claim))
+        ]
+        return not any(informed)
 
     def _remember_partner(self) -> None:
         self.has_had_partner = True
@@ -116,9 +168,14 @@ class MappingOwnership:
 
     def _make_claim(self, mapping: Mapping) -> Claim:
         origin = self._sources.get_source(mapping.name).describe_input(mapping)
+        site = self._settings.site
+        if self._placements.get(mapping.name) is Placement.EVERY_HOST:
+            site = f"{get_stack_id()} {self._host}"  # No other host can stand in for this one.
         source_ids = compute_source_ids(
-            mapping, brokers=origin.brokers, tokens=origin.tokens, site=self._settings.site, network_id=self._network_id
+            mapping, brokers=origin.brokers, tokens=origin.tokens, site=site, network_id=self._network_id
         )
+        if self._is_left_to_first(mapping.name):
+            source_ids = ()  # Only the first host can compute them.
         return Claim(
             mapping.name,
             self._sources.former_names[mapping.name],
@@ -133,13 +190,16 @@ class MappingOwnership:
         group = self._group
         owned = tuple(claim.name for claim in claims if self._find_owner(claim) == group.member)
         relay_address = next((source.relay_address for source in self._sources if source.relay_address), None)
-        group.offer = Offer(self._settings.name, claims, owned, group.generation, relay_address=relay_address)
+        group.offer = Offer(self._service, claims, owned, group.generation, relay_address=relay_address)
 
     def _find_owner(self, claim: Claim) -> str | None:
         member = self._group.member
         election = self._group.election
+        if self._awaits_first_owner(claim):
+            return None
         if election is None:
-            return member if self._group.problem or self._assumes_no_partner else None
+            may_run_alone = self._host == FIRST_HOST and (self._group.problem or self._assumes_no_partner)
+            return member if may_run_alone else None
 
         offered = election.offers.get(member, Offer("")).find_rival(claim)
         if offered is None:
@@ -202,13 +262,12 @@ class MappingOwnership:
         status.notices = [*status.notices, *self._list_notices()]
 
     def _list_notices(self) -> list[Notice]:
-        service = self._settings.name
+        service = self._service
         notices = []
         if self._group.problem:
             text = f"{service} can neither have nor be a standby: {self._group.problem}"
-            notices.append(
-                Notice(level="note" if self._is_under_up else "warning", kind="standby", name=service, text=text)
-            )
+            is_needed = self._is_in_cluster or not self._is_under_up
+            notices.append(Notice(level="warning" if is_needed else "note", kind="standby", name=service, text=text))
 
         if not self._settings.site:  # With the setting, nothing was guessed.
             election = self._group.election or Election()
