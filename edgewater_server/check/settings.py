@@ -7,16 +7,15 @@ A secret or a certificate that this machine lacks is only a warning, because a C
 from __future__ import annotations
 
 import contextlib
-import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from edgewater.errors import EdgewaterError, StopError
+from edgewater.errors import StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.settings.error_collection import collect_errors, skip_on_error
 from edgewater.settings.loading import load_settings
-from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
+from edgewater.settings.secret_references import resolve_secret
 from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
@@ -26,6 +25,7 @@ from edgewater_server.log_server.settings import check_settings as check_log_set
 from edgewater_server.mqtt_broker.acl import parse_grants
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack.absent_secrets import find_absent_secrets, is_special_file
 from edgewater_server.stack.settings_check import errors_in_section, load_sections
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.mappings.definition.config import load_mappings
@@ -36,10 +36,6 @@ from stream_jobs.worker.settings import WorkerSettings
 from .findings import Findings
 
 __all__ = ["CheckedSettings", "check_settings"]
-
-_TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant")
-_MESSAGE_KEYS = ("json", "text", "over")
-"""Their values are sent as they are, even if they start like a reference to a secret."""
 
 
 @dataclass(slots=True)
@@ -81,7 +77,8 @@ def check_settings(file: Path | None, host: str) -> CheckedSettings:
 
     findings.errors += errors
     if checked.document is not None:
-        findings.warnings += _describe_absent_secrets(checked.document)
+        absent = find_absent_secrets(checked.document)
+        findings.warnings += [f"{location}: a secret is not checked: {reason}" for location, reason in absent]
     return checked
 
 
@@ -154,37 +151,8 @@ def _check_http_access(file: Path, mappings: Sequence[Mapping], findings: Findin
 
     readable = []
     for mapping in mappings:
-        if not _is_special_file(mapping.http_token):
-            with contextlib.suppress(StopError):  # `_describe_absent_secrets` reports it.
+        if not is_special_file(mapping.http_token):
+            with contextlib.suppress(StopError):  # `find_absent_secrets` reports it.
                 resolve_secret(mapping.http_token)
                 readable.append(mapping)
     HttpAccess(settings, readable)
-
-
-def _describe_absent_secrets(document: TomlFile) -> Iterator[str]:
-    for table in _TABLES_WITH_SECRETS:
-        for keys, reference in _find_secret_references(document.tables.get(table), (table,)):
-            try:
-                if not _is_special_file(reference):
-                    resolve_secret(reference, "mapping" if table == "mappings" else "alarms")
-            except EdgewaterError as error:
-                yield f"{document.location(*keys)}: a secret is not checked: {error}"
-
-
-def _find_secret_references(value: object, keys: tuple[str | int, ...]) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    if isinstance(value, str) and value.startswith(SECRET_PREFIXES) and "\0" not in value:
-        yield keys, value
-    elif isinstance(value, list):
-        for index, item in enumerate(value):
-            yield from _find_secret_references(item, (*keys, index) if isinstance(item, dict) else keys)
-    elif isinstance(value, dict) and len(keys) <= 3:  # The deepest are the headers of a receiver.
-        for key, item in value.items():
-            if len(keys) != 2 or key not in _MESSAGE_KEYS:
-                yield from _find_secret_references(item, (*keys, key))
-
-
-def _is_special_file(reference: str) -> bool:
-    """Return True for a pipe or a device. Reading one may block, or take the secret from the service."""
-    kind, _, location = reference.partition(":")
-    path = Path(os.path.expanduser(location))
-    return kind == "file" and os.path.exists(path) and not (path.is_file() or path.is_dir())
