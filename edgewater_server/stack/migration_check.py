@@ -29,9 +29,6 @@ __all__ = [
     "read_topic_ids",
 ]
 
-_WORKER_GROUP = "edgewater-readings"
-"""The group of the default job. Importing the worker's names for it would keep PyArrow in the memory of `up`."""
-
 
 def find_leftover_lake(stack: Stack) -> Path | None:
     """Return the stack's lake folder if the settings name a bucket instead."""
@@ -90,6 +87,7 @@ def check_migrated(stack: Stack) -> None:
 def check_other_workers(stack: Stack) -> None:
     """Raise StopError if workers that read the stack's external log use another lake."""
     from stream_jobs.group_lake import check_group_lake
+    from stream_jobs.kafka_client import WORKER_GROUP
 
     settings = load_settings(WorkerSettings, "worker", file=stack.configuration.file)
-    check_group_lake(settings.log_connection, [_WORKER_GROUP], stack.lake, settings.session_timeout_s)
+    check_group_lake(settings.log_connection, [WORKER_GROUP], stack.lake, settings.session_timeout_s)

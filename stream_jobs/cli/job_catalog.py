@@ -152,8 +152,7 @@ def _list_effects(snapshot: InternalSnapshot, deletion: JobDeletion, is_dropping
 
 def _delete_consumer_group(arguments: argparse.Namespace, job_id: str) -> None:
     """Raise StopError if the job still runs. A group that cannot be deleted is no obstacle: trimming ignores it."""
-    from stream_jobs.kafka_client import LogClient
-    from stream_jobs.worker.log_trimming import get_consumer_group
+    from stream_jobs.kafka_client import LogClient, get_consumer_group
 
     group = get_consumer_group(job_id)
     is_running = False

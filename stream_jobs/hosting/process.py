@@ -40,7 +40,7 @@ from stream_jobs.worker.consuming.event_loop import run_event_loop
 from stream_jobs.worker.consuming.log_connection import check_group, check_topics, connect_to_log
 from stream_jobs.worker.consuming.unowned_partitions import watch_unowned_partitions
 from stream_jobs.worker.settings import WorkerSettings
-from stream_jobs.worker.stack_start import StackStart
+from stream_jobs.worker.stack_start import StackStart, may_create_lake
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -110,7 +110,7 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
     from stream_jobs.worker.reporting.job_names import list_declared_tables, list_job_query_references, list_step_inputs
 
     check_job_lake(settings, job, StatusFile(settings.run_dir or None, settings.name))
-    with open_commits(settings.lake, create=True, polls=True) as lake:
+    with open_commits(settings.lake, create=may_create_lake(), polls=True) as lake:
         job_id = _register(lake, settings, job, keeps_running=stays or job.reads_from_lake)
         record_removed_steps(lake, job_id, lambda: connect_to_log(settings), SystemClock().time_us())
         snapshot = lake.snapshot()
@@ -299,7 +299,7 @@ class _WorkerProcess:
         return find_peer_problem(name, status) if status else ""
 
     async def _watch_unowned_partitions(self, service: WorkerService) -> None:
-        from stream_jobs.worker.log_trimming import get_consumer_group
+        from stream_jobs.kafka_client import get_consumer_group
 
         group = get_consumer_group(self._job_id)
 
@@ -356,7 +356,7 @@ class _WorkerProcess:
 
         settings = self._settings
         job = self._job
-        commits = self._lake = open_commits(settings.lake, create=True, polls=True)
+        commits = self._lake = open_commits(settings.lake, create=may_create_lake(), polls=True)
         commits.check_retention(self._retention_s)
         if not job.is_default:
             self._job_id = _register(commits, settings, job)

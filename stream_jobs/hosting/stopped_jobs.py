@@ -17,7 +17,7 @@ from edgewater.status.notices import Notice
 from edgewater.status.periodic import PeriodicCheck
 from stream_jobs.hosting.status_files import list_running_jobs
 from stream_jobs.hosting.step_group import get_step_group
-from stream_jobs.worker.log_trimming import get_consumer_group
+from stream_jobs.kafka_client import get_consumer_group
 
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient

@@ -13,7 +13,7 @@ connection's `record_bytes_max`. The caller must limit the appends in flight, be
 
 from __future__ import annotations
 
-from .acls import ALARMS_GROUP, BRIDGE_GROUP
+from .acls import ALARMS_GROUP, BRIDGE_GROUP, WORKER_GROUP, get_consumer_group
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError
 from .membership import Assignor, GroupMembership, MemberSettings
@@ -24,6 +24,7 @@ __all__ = [
     "ALARMS_GROUP",
     "BRIDGE_GROUP",
     "OFFSET_METADATA_BYTES_MAX",
+    "WORKER_GROUP",
     "AppendCallback",
     "Assignor",
     "GroupMembership",
@@ -41,5 +42,6 @@ __all__ = [
     "TopicRecord",
     "add_time_to_crc32",
     "ensure_topics",
+    "get_consumer_group",
     "record_crc32",
 ]

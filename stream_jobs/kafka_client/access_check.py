@@ -11,7 +11,7 @@ from edgewater.protocol.topics import LOG_STATUS
 from stream_jobs.kafka_connection import KafkaConnection
 
 from . import topic_setup
-from .acls import ADMIN_OPERATIONS, BRIDGE_GROUP, list_acl_rules
+from .acls import ADMIN_OPERATIONS, BRIDGE_GROUP, WORKER_GROUP, list_acl_rules
 from .connecting import create_client
 from .kafka_python import KafkaAdminClient, MemberToRemove, joining_group, kafka_errors
 from .status_topic import STATUS_OPERATIONS, STATUS_TOPIC_SPEC
@@ -21,7 +21,7 @@ __all__ = ["AccessChecker", "TopicState"]
 
 _TIMEOUT_MS = 10_000
 _RETRY_DELAY_S = 0.2
-_GROUPS = {"bridge": BRIDGE_GROUP, "worker": "edgewater-readings"}
+_GROUPS = {"bridge": BRIDGE_GROUP, "worker": WORKER_GROUP}
 
 
 class TopicState(NamedTuple):

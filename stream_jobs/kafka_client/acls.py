@@ -39,8 +39,10 @@ __all__ = [
     "BRIDGE_GROUP",
     "MAPPINGS_GROUP",
     "SUPER_USERS",
+    "WORKER_GROUP",
     "KafkaAclRule",
     "create_acls",
+    "get_consumer_group",
     "list_acl_rules",
 ]
 
@@ -54,6 +56,15 @@ ALARMS_GROUP = "edgewater.alarms"
 """The group in which alarm services choose their owner. `edgewater-alarms` would be that of a job called `alarms`."""
 MAPPINGS_GROUP = "edgewater-mapping-services.owners"
 """The group in which mapping services elect an owner for each mapping. No mapping's name has a dot."""
+
+
+def get_consumer_group(job: str) -> str:
+    """Return the name of the consumer group that a job's workers share."""
+    return f"edgewater-{job}"
+
+
+WORKER_GROUP = get_consumer_group("readings")
+"""The group of the default job, whose own module would load PyArrow."""
 
 
 class KafkaAclRule(NamedTuple):

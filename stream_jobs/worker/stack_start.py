@@ -10,9 +10,15 @@ import os
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
 
-__all__ = ["PAUSE_VARIABLE", "StackStart"]
+__all__ = ["EXISTING_LAKE_VARIABLE", "PAUSE_VARIABLE", "StackStart", "may_create_lake"]
 
 PAUSE_VARIABLE = "EDGEWATER_RETENTION_PAUSED"
+EXISTING_LAKE_VARIABLE = "EDGEWATER_LAKE_MUST_EXIST"
+
+
+def may_create_lake() -> bool:
+    """Return False on a host of a cluster. Its `up` may start without having seen whether the lake is still there."""
+    return EXISTING_LAKE_VARIABLE not in os.environ
 
 
 class StackStart:

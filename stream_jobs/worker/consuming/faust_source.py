@@ -42,9 +42,9 @@ from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.snapshots.progress import SLOTS
 from stream_jobs.group_lake import GroupLake, OtherLakeError
+from stream_jobs.kafka_client import get_consumer_group
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.lake_probe import LakeProbe
-from stream_jobs.worker.log_trimming import get_consumer_group
 from stream_jobs.worker.settings import WorkerSettings
 
 from .faust_assignor import FailoverAssignor

@@ -22,8 +22,8 @@ def connect_to_log(settings: WorkerSettings) -> LogClient:
 
 def check_group(settings: WorkerSettings, job_id: str) -> None:
     """Raise StopError if the worker may not join its job's consumer group. Faust would wait for that forever."""
+    from stream_jobs.kafka_client import get_consumer_group
     from stream_jobs.kafka_client.access_check import AccessChecker
-    from stream_jobs.worker.log_trimming import get_consumer_group
 
     if settings.log_connection.has_security_settings:
         # An outage is no reason to stop, because Faust reconnects by itself.

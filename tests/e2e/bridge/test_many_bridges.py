@@ -17,9 +17,8 @@ from edgewater import limits
 from edgewater.protocol.sharding import shard_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.jobs.default_job import DEFAULT_JOB
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka_client import LogClient, get_consumer_group
 from stream_jobs.shard_sets import parse_shards
-from stream_jobs.worker.log_trimming import get_consumer_group
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release
