@@ -7,9 +7,11 @@ import contextlib
 import functools
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from stream_jobs.mqtt_client.connection import MqttConnection
+from stream_jobs.mqtt_client.host_brokers import list_brokers
+from stream_jobs.mqtt_client.pinging_connection import PingingConnection
 
 __all__ = ["BrokerPool"]
 
@@ -19,7 +21,8 @@ _READ_MAX = 1000
 class BrokerPool:
     """One connection to each broker, subscribed to `topic_filter`. Call `tick()` in the loop several times a second.
 
-    `on_message` receives the index of the broker, the topic and the payload.
+    In a cluster, the other hosts' brokers follow those at `urls`. `on_message` receives the index of the broker, the
+    topic and the payload.
     """
 
     def __init__(
@@ -32,12 +35,17 @@ class BrokerPool:
     ) -> None:
         self._on_message = on_message
         prefix = f"edgewater-{service}-{secrets.token_hex(6)}"
-        self.brokers = [
-            MqttConnection(
-                url, f"{prefix}-{index}", [topic_filter], functools.partial(self._receive, index), identity=identity
-            )
-            for index, url in enumerate(urls)
-        ]
+        self.brokers: list[MqttConnection] = []
+        self.on_other_hosts: set[MqttConnection] = set()
+        """The brokers that nothing may wait for, because a cluster goes on without a host."""
+        for index, target in enumerate(list_brokers(urls, identity, service)):
+            receive = functools.partial(self._receive, index)
+            broker = PingingConnection(target.url, f"{prefix}-{index}", receive, identity=target.identity)
+            broker.subscribe([topic_filter])
+            broker.is_pinging = target.is_on_other_host
+            self.brokers.append(broker)
+            if target.is_on_other_host:
+                self.on_other_hosts.add(broker)
         self._watched = dict.fromkeys(self.brokers, (-1, False))
 
     @property
@@ -61,8 +69,9 @@ class BrokerPool:
             broker.close()
             self._write(broker)
 
-    def _receive(self, index: int, topic: str, payload: bytes) -> bool:
-        self._on_message(index, topic, payload)
+    def _receive(self, index: int, messages: Iterable[tuple[str, bytes]]) -> bool:
+        for topic, payload in messages:
+            self._on_message(index, topic, payload)
         return True
 
     def _read(self, broker: MqttConnection) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from edgewater.protocol.shard_tables import ShardTable
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
 from stream_jobs.kafka_connection import KafkaConnection
 
@@ -64,7 +65,7 @@ def connect_client(settings: LogConnectionSettings) -> ServiceLogClient:
     """Connect a client for metadata and reads. Raise RetryError if the log is unreachable."""
     return LogClient(
         settings.log_connection,
-        client_id=f"edgewater-{settings.name}",
+        client_id=f"edgewater-{qualify_name(settings.name)}",
         timeout_s=settings.log_timeout_s,
     )
 
@@ -73,7 +74,7 @@ def connect_producer(settings: LogConnectionSettings) -> Producer:
     """Connect a producer. Raise RetryError if the log is unreachable."""
     return LogProducer(
         settings.log_connection,
-        client_id=f"edgewater-{settings.name}",
+        client_id=f"edgewater-{qualify_name(settings.name)}",
         linger_s=settings.linger_s,
         delivery_timeout_s=settings.delivery_timeout_s,
     )

@@ -85,8 +85,8 @@ class _Service:
 
         urls = [endpoint.url for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt")]
         self._pool = BrokerPool(urls, "controller", f"{REPORTED_TOPIC_PREFIX}+", self._on_message, str(identity))
-        self._connects = [0] * len(urls)
-        self._queued_bytes = [0] * len(urls)
+        self._connects = [0] * len(self._pool.brokers)
+        self._queued_bytes = [0] * len(self._pool.brokers)
         app = ControllerApp(fleet, self._watcher, functools.partial(fetch_device_log, settings.gateway, identity))
         self._server = WebServer(app, server_context(identity), _SHUTDOWN_TIMEOUT_S)
 
@@ -187,5 +187,9 @@ class _Service:
             return f"the device registry: {self._watcher.problem}"
         if self._pool.connected and not self._fleet.deployments:
             return ""  # A further broker that refuses the controller is no problem for a stack that deploys nothing.
-        states = ((broker.name, broker.state) for broker in self._pool.brokers if not broker.connected)
-        return next((f"MQTT broker {name}, which is {state}" for name, state in states), "")
+        for broker in self._pool.brokers:
+            # Rollouts go on without a host that is away, which `status` reports by itself.
+            is_away = broker in self._pool.on_other_hosts and "refused" not in broker.state
+            if not broker.connected and not is_away:
+                return f"MQTT broker {broker.name}, which is {broker.state}"
+        return ""

@@ -71,6 +71,11 @@ class DeviceClient:
         """True if at least one broker is connected."""
         return self._pool.connected
 
+    def is_connecting(self, *, with_other_hosts: bool) -> bool:
+        """Return True if a broker is neither connected nor known to be unreachable."""
+        awaited = [broker for broker in self.brokers if with_other_hosts or broker not in self._pool.on_other_hosts]
+        return not all(broker.connected or broker.state == "unreachable" for broker in awaited)
+
     def request_offers(self, function: str) -> None:
         """Ask all devices that serve `function` to send an offer."""
         self._publish(self.brokers, call_messages.DISCOVERY_TOPIC_PREFIX + function, Probe(self._id, time.monotonic()))

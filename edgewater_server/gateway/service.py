@@ -39,6 +39,8 @@ __all__ = ["run_gateway"]
 _SHUTDOWN_TIMEOUT_S = 10
 _CONNECT_TIMEOUT_S = 10.0
 """How long the call that has started this gateway waits for a broker that neither answers nor refuses."""
+_OTHER_HOSTS_TIMEOUT_S = 0.25
+"""The same for another host's broker, which may be away. If it connects later, a repeated probe finds its devices."""
 _STATUS_ITEMS_MAX = 50
 
 log = logging.getLogger("edgewater.gateway")
@@ -77,9 +79,9 @@ async def _serve(
     handle_stop_signals_in_loop(asyncio.get_running_loop(), lambda: setattr(server, "should_exit", True))
 
     async def serve_when_connected() -> None:
-        deadline_s = time.monotonic() + connect_timeout_s
-        while time.monotonic() < deadline_s and not server.should_exit:
-            if all(broker.connected or broker.state == "unreachable" for broker in devices.brokers):
+        started_s = time.monotonic()
+        while (waited_s := time.monotonic() - started_s) < connect_timeout_s and not server.should_exit:
+            if not devices.is_connecting(with_other_hosts=waited_s < _OTHER_HOSTS_TIMEOUT_S):
                 break
             await asyncio.sleep(0.02)
         await server.serve([listener])

@@ -12,36 +12,41 @@ turns at being read first.
 from __future__ import annotations
 
 import select
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from edgewater.status.ingest import BrokerEntry
 from stream_jobs.mqtt_client.broker_log import BrokerLog
+from stream_jobs.mqtt_client.host_brokers import BrokerTarget
+from stream_jobs.mqtt_client.pinging_connection import PingingConnection, ReadReceiver
 from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
-
-from .pinging_connection import PingingConnection, ReadReceiver
 
 __all__ = ["BrokerPool", "MqttConnectionFactory"]
 
-MqttConnectionFactory = Callable[[str, ReadReceiver, BrokerLog], PingingConnection]
-"""Takes (url, receiver, log) and returns a connection, which connects when its `tick()` is called."""
+MqttConnectionFactory = Callable[[BrokerTarget, ReadReceiver, BrokerLog], PingingConnection]
+"""Takes (broker, receiver, log) and returns a connection, which connects when its `tick()` is called."""
 
 
 class BrokerPool:
     """The connections to all brokers, behind the interface of a single connection."""
 
     def __init__(
-        self, urls: list[str], receiver: ReadReceiver, connect: MqttConnectionFactory, connection_filters_max: int = 0
+        self,
+        targets: Sequence[BrokerTarget],
+        receiver: ReadReceiver,
+        connect: MqttConnectionFactory,
+        connection_filters_max: int = 0,
     ) -> None:
+        self._targets = targets
         self._receiver = receiver
         self._shard_ranges = split_shards(connection_filters_max)
         self._connections: list[PingingConnection] = []
         self._brokers: list[list[PingingConnection]] = []
         """Each broker's connections, in the order of `_shard_ranges`."""
-        for url in urls:
+        for target in targets:
             log = BrokerLog(len(self._shard_ranges))
             first = len(self._connections)
             sources = range(first, first + len(self._shard_ranges))
-            self._brokers.append([connect(url, self._make_receiver(source), log) for source in sources])
+            self._brokers.append([connect(target, self._make_receiver(source), log) for source in sources])
             self._connections += self._brokers[-1]
         self._seen_connects = [0] * len(self._connections)
         self._first = 0
@@ -81,10 +86,12 @@ class BrokerPool:
     def measure_failures(self) -> dict[str, float]:
         """Return the failures for a `LinkWatchdog`."""
         failures: dict[str, float] = {}
-        for connection in self._connections:
-            if connection.failed_for_s is not None:
-                link = f"MQTT broker {connection.name}"
-                failures[link] = max(connection.failed_for_s, failures.get(link, 0.0))
+        for target, broker in zip(self._targets, self._brokers, strict=True):
+            # Bridges compare their links by name, and each reaches its own host's broker on loopback.
+            link = f"MQTT broker of host {target.host}" if target.host else f"MQTT broker {broker[0].name}"
+            for connection in broker:
+                if connection.failed_for_s is not None:
+                    failures[link] = max(connection.failed_for_s, failures.get(link, 0.0))
         return failures
 
     def take_connected_shards(self) -> set[int]:
@@ -98,10 +105,13 @@ class BrokerPool:
 
     def status_fields(self) -> list[BrokerEntry]:
         """Return each broker's entry for the status file."""
-        return [
-            {"broker": broker[0].name, "state": _get_state(broker), "connects": _count_connects(broker)}
-            for broker in self._brokers
-        ]
+        entries = []
+        for target, broker in zip(self._targets, self._brokers, strict=True):
+            entry = BrokerEntry(broker=broker[0].name, state=_get_state(broker), connects=_count_connects(broker))
+            if target.host:
+                entry["host"] = target.host
+            entries.append(entry)
+        return entries
 
     def subscribe(self, shards: Collection[int]) -> None:
         """Subscribe to exactly these shards at every broker."""
@@ -164,12 +174,15 @@ class BrokerPool:
             connection.send_collected()
 
     def publish_to_all(self, shard: int, topic: str, payload: bytes) -> bool:
-        """Publish through every broker, for a device whose broker is unknown. Return False if any queue is full."""
+        """Publish through every broker, for a device whose broker is unknown. Return False if any queue is full.
+
+        The queue of a broker that does not answer is ignored, so that the devices of the others need not wait for it.
+        """
         # The message follows the SUBSCRIBE for the shard on the same connection, so the device's answer is not missed.
         first = next(index for index, shard_range in enumerate(self._shard_ranges) if shard in shard_range)
         sources = range(first, len(self._connections), len(self._shard_ranges))
-        accepted = [self.publish(source, topic, payload) for source in sources]
-        return all(accepted)
+        full = [source for source in sources if not self.publish(source, topic, payload)]
+        return all(self._connections[source].failed_for_s is not None for source in full)
 
     def close(self) -> None:
         for connection in self._connections:

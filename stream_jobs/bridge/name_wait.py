@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RetryError, StopError
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.status_file import StatusFile
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.shard_sets import GROUPED
 
 if TYPE_CHECKING:
@@ -36,13 +37,14 @@ def wait_for_name(settings: BridgeSettings, stopping: threading.Event) -> None:
     from stream_jobs.kafka_client import BRIDGE_GROUP
     from stream_jobs.kafka_client.cluster_health import ClusterClient
 
+    name = qualify_name(settings.name)
     status_file = StatusFile(settings.run_dir or None, settings.name)
     predecessor_gone_s = time.monotonic() + 1.5 * settings.session_timeout_s
     try:
         with contextlib.closing(ClusterClient(settings.log_connection)) as client:
             while not stopping.is_set():
                 (group,) = client.describe_groups([BRIDGE_GROUP])
-                namesake = next((member for member in group.members if member.name == settings.name), None)
+                namesake = next((member for member in group.members if member.name == name), None)
                 if namesake is None:
                     return
                 if time.monotonic() >= predecessor_gone_s:
@@ -50,12 +52,13 @@ def wait_for_name(settings: BridgeSettings, stopping: threading.Event) -> None:
                 stopping.wait(_POLL_INTERVAL_S)
     except (RetryError, StopError) as error:
         # The bridge reports the same failure when it connects, unless only this question is refused.
-        _log.info("it is unknown whether another bridge is called %s: %s", settings.name, error)
+        _log.info("it is unknown whether another bridge is called %s: %s", name, error)
 
 
 def _describe_wait(host: str) -> BridgeStatus:
     waiting_for = (
-        f"its name, which a bridge at {host} has; agents keep their rows meanwhile. Give that bridge another --name, "
-        "or stop it if it belongs to a second `edgewater up`: only one can use a log"
+        f"its name, which a bridge at {host} has; agents keep their rows meanwhile. Give that bridge another --name. "
+        "If it belongs to another `edgewater up`, make one of the two a further host: run `edgewater enroll host:NAME` "
+        "on the first, and `edgewater up --join LINE` with a new data folder on the other"
     )
     return BridgeStatus(state="waiting", ready=False, waiting_for=waiting_for, is_name_taken=True)

@@ -19,6 +19,7 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_SHARDS
 from edgewater.status.notices import Notice
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
 from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards
@@ -40,7 +41,7 @@ def _create_group_member(
     needs_rejoin: Callable[[], bool],
 ) -> GroupMembership:
     """Create the bridge's group member without starting it. Raise SettingsError if Kafka would reject its name."""
-    name = settings.name
+    name = qualify_name(settings.name)
     allowed = set("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
     if not 1 <= len(name) <= _NAME_CHARACTERS_MAX or set(name) - allowed or name in (".", ".."):
         raise SettingsError(

@@ -41,6 +41,7 @@ from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.snapshots.progress import SLOTS
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka_client import get_consumer_group
 from stream_jobs.kafka_connection import KafkaConnection
@@ -410,7 +411,7 @@ def _create_app(settings: WorkerSettings, group: str, poll_interval_max_s: float
         broker_credentials=_create_credentials(settings.log_connection),
         # `consumer_group_instance_id` is not set on purpose. A static member that rejoins gets its previous assignment
         # without a rebalance, even an empty one, so a lone worker could be left without partitions.
-        broker_client_id=f"edgewater-{settings.name}",
+        broker_client_id=f"edgewater-{qualify_name(settings.name)}",
         broker_session_timeout=settings.session_timeout_s,
         broker_heartbeat_interval=settings.session_timeout_s / _HEARTBEATS_PER_SESSION,
         broker_rebalance_timeout=max(10.0, settings.session_timeout_s),

@@ -124,7 +124,7 @@ def test_second_up_stores_its_sensors_rows_and_leaves_the_first_bridge_alone(sit
     first = site.start_up("first")
     bridge_pid = read_service(first, "bridge")["pid"]
     second = site.start_up("second")
-    until(lambda: "only one can use a log" in second.output, WAIT_S, "the problem")
+    until(lambda: "make one of the two a further host" in second.output, WAIT_S, "the problem")
 
     for value, up in enumerate((first, second)):
         port = int(read_service(up, "up")["mqtt_url"].rpartition(":")[2])

@@ -12,8 +12,9 @@ from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.protocol.topics import shard_filters
 from stream_jobs.bridge.broker_pool import BrokerPool
-from stream_jobs.bridge.pinging_connection import ReadReceiver
 from stream_jobs.mqtt_client.connection import MqttConnection
+from stream_jobs.mqtt_client.host_brokers import BrokerTarget
+from stream_jobs.mqtt_client.pinging_connection import ReadReceiver
 
 
 class FakeConnection:
@@ -28,6 +29,7 @@ class FakeConnection:
         self.gave_up = 0
         self.wants_write = self.unread = False
         self.ticks = 0
+        self.failed_for_s: float | None = None
         self.filters: list[str] = []
 
     @property
@@ -66,10 +68,11 @@ class PoolHarness:
         self.got: list[tuple[int, bytes]] = []
         self.room = 100
         self.connections: list[FakeConnection] = []
-        self.brokers = BrokerPool(["10", "11", "12"], self.receive, self.connect, connection_filters_max)
+        targets = [BrokerTarget(name) for name in ("10", "11", "12")]
+        self.brokers = BrokerPool(targets, self.receive, self.connect, connection_filters_max)
 
-    def connect(self, url: str, receiver: ReadReceiver, _log: object) -> Any:
-        self.connections.append(FakeConnection(url, receiver))
+    def connect(self, target: BrokerTarget, receiver: ReadReceiver, _log: object) -> Any:
+        self.connections.append(FakeConnection(target.url, receiver))
         return self.connections[-1]
 
     def receive(self, messages: Iterable[tuple[str, bytes]]) -> bool:

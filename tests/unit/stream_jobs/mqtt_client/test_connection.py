@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from edgewater.tls.identity import server_context
-from stream_jobs.bridge.pinging_connection import PingingConnection
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.paho_client import PUBLISHES_MAX, ConnectAttempt
 from stream_jobs.mqtt_client.persistent_session import PersistentConnection
+from stream_jobs.mqtt_client.pinging_connection import PingingConnection
 from tests.support.data.certificates import Authority
 from tests.support.wait import DEADLINE_S, until
 

@@ -1,4 +1,4 @@
-"""A bridge's connection, which passes on whole reads and notices within seconds that the link drops all packets.
+"""A connection that passes on whole reads and notices within seconds that the link drops all packets.
 
 MQTT's own keep-alive takes up to two minutes. A shorter one would let the broker end the connection of a bridge that is
 restoring a partition.
@@ -78,7 +78,7 @@ class PingingConnection(MqttConnection):
             self._drop("disconnected")
 
     def _has_unread_data(self) -> bool:
-        """Return True if it is the bridge that does not read, as under backpressure."""
+        """Return True if it is the owner that does not read, as under backpressure."""
         poll = select.poll()
         poll.register(self.fileno(), select.POLLIN)
         return self.unread or bool(poll.poll(0))
