@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from edge_agent.enrollment.client import enroll, join, renew
+from edge_agent.enrollment.standby_brokers import store_joined_broker
 from edgewater.errors import RetryError, SettingsError, StopError
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.http_proxy import HttpProxy
@@ -23,11 +24,13 @@ from edgewater.tls.identity_files import (
     ALLOWED_SERVERS,
     AUTHORITIES,
     CERTIFICATE,
+    JOINED,
     KEY,
     NEXT,
     PROXY,
     RENEWAL,
     REVOKED,
+    STANDBY_BROKERS,
     install_staged_identity,
     replace_file,
 )
@@ -47,6 +50,7 @@ __all__ = [
 
 _IDENTITY_FILES = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
 """The certificate is last, because it marks a staged identity as complete."""
+_OPTIONAL_FILES = (PROXY, JOINED, STANDBY_BROKERS)
 _UNCHANGED = "Nothing was installed or changed on this machine"
 
 
@@ -74,6 +78,7 @@ def request_with_token(layout: InstallLayout, token: str, device: str, proxy: Ht
 
     with _open_scratch_identity(layout, device) as scratch:
         name = enroll(token, scratch, proxy).name
+        store_joined_broker(scratch, "")
         _check_name(name, device)
 
 
@@ -141,7 +146,7 @@ def _copy_to_scratch(installed: Path, scratch: Path) -> None:
     shutil.rmtree(scratch, ignore_errors=True)
     make_folder(scratch)
     scratch.chmod(0o700)
-    for name in (ALLOWED_SERVERS, *_IDENTITY_FILES):
+    for name in (ALLOWED_SERVERS, STANDBY_BROKERS, *_IDENTITY_FILES):
         if (installed / name).is_file() and not (installed / name).is_symlink():
             replace_file(scratch / name, _read_file(installed / name))
 
@@ -171,10 +176,11 @@ def install_requested_certificate(layout: InstallLayout, owner: FileOwner | None
             replace_file(staging / name, _read_file(scratch / name))
     install_staged_identity(installed)
 
-    if (scratch / PROXY).exists():
-        replace_file(installed / PROXY, _read_file(scratch / PROXY), private=True)
-    else:
-        (installed / PROXY).unlink(missing_ok=True)
+    for name in _OPTIONAL_FILES:
+        if (scratch / name).exists():
+            replace_file(installed / name, _read_file(scratch / name), private=name == PROXY)
+        else:
+            (installed / name).unlink(missing_ok=True)
     shutil.rmtree(scratch)
 
 

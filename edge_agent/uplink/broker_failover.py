@@ -34,6 +34,8 @@ BRIDGE_RESPONSE_TIMEOUT_S = 15.0
 """If no bridge responds for this long and there are several brokers, another broker is tried."""
 CERTIFICATE_RETRY_S = 30.0
 PUBACK_TIMEOUT_S = 30.0
+STANDBY_PUBACK_TIMEOUT_S = 15.0
+"""With standbys. Rows then resume within a minute of a silent cut, even if the first standby does not answer either."""
 KEEPALIVE_MAX_S = 1200
 """The most that AWS IoT Core accepts."""
 
@@ -142,14 +144,21 @@ class BrokerFailover:
         self._problems.clear("connect")
         self._problems.clear("identity")
 
-    def on_disconnected(self, connection: UplinkConnection, reason: str, now_s: float) -> None:
-        """Record that the active connection has ended."""
+    def on_disconnected(
+        self, connection: UplinkConnection, reason: str, now_s: float, *, is_abandoned: bool = False
+    ) -> None:
+        """Record that the active connection has ended, or that the agent has given up on it."""
         self._adapt_keepalive(connection)
         self.idle_keepalive.on_disconnected(connection.idle_timer.suspect_silence_s)
         self.connection = None
         self.usable = False
         self._unanswered_since_s = None
-        self._reconnect.record_failure(connection.url, now_s, was_rejected=connection.was_rejected)
+
+        # A reset or a NAT's timeout says nothing about the broker, and `on_topic` hears other devices only there.
+        may_be_alive = not is_abandoned or self.idle_keepalive.is_replacing_idle_connection
+        self._reconnect.record_failure(
+            connection.url, now_s, was_rejected=connection.was_rejected, may_be_alive=may_be_alive
+        )
         self._problems.record("connect", f"{connection.name}: {reason}; rows wait in the spool")
 
     def _adapt_keepalive(self, ended: UplinkConnection) -> None:
@@ -196,9 +205,12 @@ class BrokerFailover:
         if not self.usable:
             return False
 
-        if reason := self._check_pubacks(self.connection) or self._check_bridge_response(self.connection, now_s):
+        reason = self._check_pubacks(self.connection) or self._check_bridge_response(self.connection, now_s)
+        if not self._reconnect.is_listed(self.connection.url):
+            reason = "its host has left the cluster"
+        if reason:
             self.connection.abort()
-            self.on_disconnected(self.connection, reason, now_s)
+            self.on_disconnected(self.connection, reason, now_s, is_abandoned=True)
             return True
 
         self.idle_keepalive.count_connected_time(now_s)
@@ -213,11 +225,18 @@ class BrokerFailover:
     def _check_pubacks(self, connection: UplinkConnection) -> str | None:
         """Return the reason to abandon the connection if a PUBACK is overdue."""
         stalled_s = connection.send_queue.stalled_s
+        reason = f"the broker has not acknowledged a message for {stalled_s:.0f} s"
+        if (
+            self._reconnect.has_standbys
+            and stalled_s > STANDBY_PUBACK_TIMEOUT_S
+            and not connection.send_queue.has_message_beyond_window
+        ):
+            return reason
         if stalled_s <= PUBACK_TIMEOUT_S:
             return None
         if connection.send_queue.has_large_message and stalled_s <= 2 * connection.keepalive_s:
             return None
-        return f"the broker has not acknowledged a message for {stalled_s:.0f} s"
+        return reason
 
     def _check_bridge_response(self, connection: UplinkConnection, now_s: float) -> str | None:
         """Return the reason to abandon the connection if no bridge responds and there is another broker."""

@@ -6,6 +6,10 @@ The backoff is exponential with full jitter, so that a thousand agents do not re
 After a failover, the agent tries its original broker again at a random time, next to its active connection, and fails
 back if that broker accepts it. So a recovered broker gets its share again, and a standby (weight 0) is vacated.
 
+An agent that has joined a cluster by a line has one broker of its own, and standbys that can change while it runs. It
+tries the broker whose last failure is the oldest, and its own before others that have not failed. So each broker gets
+its turn, however long the attempts at dead ones take.
+
 Limits: the backoff is at most BACKOFF_MAX_S. On a metered link, each rejected handshake costs several kB, so after
 those it grows to the send interval, or to REJECTED_BACKOFF_MAX_S. A failed broker is excluded for EXCLUDED_S, unless
 all brokers are. A failback is tried about once per `return_s`, and less often while the original broker accepts
@@ -14,6 +18,7 @@ connections but no bridge responds there.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Sequence
 
@@ -43,6 +48,9 @@ class ReconnectPolicy:
     ) -> None:
         """Fail back to a broker within `return_s` after it recovers. With 0, never fail back."""
         self._balancer = create_balancer(strategy, endpoints, generator)
+        self._own_urls = tuple(endpoint.url for endpoint in endpoints)
+        self._standby_urls: tuple[str, ...] = ()
+        self._generator = generator
 
         self._backoff = Backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, jitter=1.0, generator=generator)
         self._rejected_backoff = self._backoff
@@ -59,17 +67,44 @@ class ReconnectPolicy:
         self._original_url = ""
         self._unconfirmed_failbacks = 0
         self._failback_at_s: float | None = None
-        self.has_several_brokers = len(endpoints) > 1
+        self._working_url = ""
+        """The broker through which a bridge has responded since the last failure."""
         self.next_at_s = 0.0
+
+    def set_standbys(self, urls: Sequence[str]) -> None:
+        """Replace the standbys. Any thread may call this."""
+        # They are shuffled so that the agents of a lost host spread over the others.
+        self._standby_urls = tuple(self._generator.sample(urls, len(urls)))
+
+    @property
+    def has_standbys(self) -> bool:
+        return bool(self._standby_urls)
+
+    @property
+    def has_several_brokers(self) -> bool:
+        return len(self._own_urls) > 1 or self.has_standbys
+
+    def is_listed(self, url: str) -> bool:
+        """Return False for a standby that has been removed."""
+        return url in self._own_urls or url in self._standby_urls
 
     def choose(self, now_s: float) -> str:
         """Return the URL to connect to now."""
+        if standby_urls := self._standby_urls:
+            return min((*self._own_urls, *standby_urls), key=lambda url: self._excluded_until_s.get(url, -math.inf))
+
         excluded = {url for url, until_s in self._excluded_until_s.items() if until_s > now_s}
         return self._balancer.pick(excluded).url
 
-    def record_failure(self, url: str, now_s: float, *, was_rejected: bool = False) -> None:
-        """Record that the connection to `url` failed or ended, and set `next_at_s` for the next attempt."""
-        self._excluded_until_s[url] = now_s + EXCLUDED_S
+    def record_failure(self, url: str, now_s: float, *, was_rejected: bool = False, may_be_alive: bool = False) -> None:
+        """Record that the connection to `url` failed or ended, and set `next_at_s` for the next attempt.
+
+        With `may_be_alive`, a broker that has just worked gets one more attempt before a standby is used.
+        """
+        if not (may_be_alive and self.has_standbys and url == self._working_url):
+            self._excluded_until_s[url] = now_s + EXCLUDED_S
+        self._working_url = ""
+
         backoff = self._rejected_backoff if was_rejected else self._backoff
         self.next_at_s = now_s + backoff.next_s()
         self._failback_at_s = None
@@ -77,6 +112,7 @@ class ReconnectPolicy:
 
     def record_success(self, url: str, now_s: float) -> None:
         """Record that a bridge has responded through `url`."""
+        self._working_url = url
         self._backoff.reset()
         self._rejected_backoff.reset()
         self._excluded_until_s.pop(url, None)

@@ -121,6 +121,11 @@ class SendQueue:
         return any(message.size > WINDOW_BYTES_MIN for message in self._messages.values())
 
     @property
+    def has_message_beyond_window(self) -> bool:
+        """Whether a waiting message is larger than what this connection has shown that it carries in QUEUE_S."""
+        return any(message.size > self.window_bytes for message in self._messages.values())
+
+    @property
     def waited_s(self) -> float:
         """How long the oldest message has waited, or 0 if there is none."""
         oldest = self._oldest

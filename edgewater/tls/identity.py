@@ -6,6 +6,8 @@
     revoked.pem          the CAs' revocation lists, which servers and clients enforce (optional)
     renewal.url          where to renew the certificate, and a hash of the enrollment token (optional)
     proxy.url            the proxy through which the CA was last reached, mode 0600 (optional)
+    joined.url           the broker that a device's join line named (optional)
+    standby-brokers.txt  the brokers of a cluster's further hosts, one HOST:PORT on each line (optional)
     allowed-servers.txt  names that a server may have instead of its service's, one on each line (optional)
 
 Devices and services use the same files, so they all have one setting for them: `identity`. The files may be replaced

@@ -22,11 +22,13 @@ __all__ = [
     "ALLOWED_SERVERS",
     "AUTHORITIES",
     "CERTIFICATE",
+    "JOINED",
     "KEY",
     "NEXT",
     "PROXY",
     "RENEWAL",
     "REVOKED",
+    "STANDBY_BROKERS",
     "install_staged_identity",
     "make_identity_folder",
     "replace_file",
@@ -39,10 +41,12 @@ REVOKED = "revoked.pem"
 RENEWAL = "renewal.url"
 PROXY = "proxy.url"
 ALLOWED_SERVERS = "allowed-servers.txt"
+JOINED = "joined.url"
+STANDBY_BROKERS = "standby-brokers.txt"
 NEXT = "next"
 
 _INSTALL_ORDER = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
-_OWN_ENTRIES = (*_INSTALL_ORDER, PROXY, f"{NEXT}/")
+_OWN_ENTRIES = (*_INSTALL_ORDER, PROXY, JOINED, STANDBY_BROKERS, f"{NEXT}/")
 """The trusted CAs are installed before anything that needs a new CA. The certificate is last and marks completion."""
 
 

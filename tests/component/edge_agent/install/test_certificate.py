@@ -68,6 +68,7 @@ def test_token_from_standard_input_installs_a_device_without_function_files(mach
     assert machine.install(machine.make_token(), "--device", "pump-7", "--accept-deployments", *proxy) == 0
 
     assert (machine.layout.identity / "proxy.url").stat().st_mode & 0o777 == 0o600
+    assert (machine.layout.identity / "joined.url").read_text() == "mqtts://127.0.0.1:8883\n"
     assert read_certificate_info(machine.layout.identity).name == "pump-7"
     assert machine.layout.deployments_marker.exists()
     assert not machine.layout.scratch_identity.exists()
