@@ -16,6 +16,7 @@ from edgewater.protocol.names import check_device
 from edgewater.settings.project import find_settings_file, read_project_files, read_project_timezone
 from edgewater.settings.unmatched_names import RETENTION_SETTING
 from edgewater.text.durations import collect_duration_warnings
+from edgewater_server.site.cluster_mappings import check_cluster_mappings
 from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.settings_check import add_location
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
@@ -24,6 +25,7 @@ from lake.names.checker import check_names
 from lake.names.references import list_retention_references
 from lake.stores.location import LAKE_SUBFOLDER, find_lake_of
 from lake.stores.object_store_url import StoreAddress, is_url
+from stream_jobs.cluster_hosts import read_cluster
 
 from .findings import Findings
 from .functions import check_functions
@@ -68,6 +70,10 @@ def _check_parts(options: UpOptions) -> Findings:
     jobs = check_jobs(job_files, settings.retention_s, lake, timezone)
     findings.add(jobs.findings)
     findings.add(settings.findings)
+    if not settings.findings.errors:
+        with findings.recording_error():
+            if read_cluster(options.directory) is not None:
+                check_cluster_mappings(options.config, options.directory)
 
     if settings.document is not None and settings.has_alarm_settings:
         file = settings.document.path
