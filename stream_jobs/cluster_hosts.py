@@ -108,7 +108,7 @@ def get_host_name() -> str:
     return read_host_name(Path(directory)) if directory else FIRST_HOST
 
 
-def qualify_name(name: str) -> str:
-    """Return the name by which other hosts know this process's service. The first host's services keep theirs."""
-    host = get_host_name()
+def qualify_name(name: str, host: str = "") -> str:
+    """Return the name by which all hosts know a service of `host`, by default of this process's host."""
+    host = host or get_host_name()
     return name if host == FIRST_HOST else f"{name}.{host}"

@@ -10,33 +10,18 @@ from edgewater.status.base import Status
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.ingest import DeviceEntry
 from edgewater.status.services import UpStatus
+from stream_jobs.cluster_hosts import qualify_name
 
 from .disk_space import DiskSpace
+from .host_view import HostView, Membership, RemoteService
 from .report_types import LakeStats
 
-__all__ = ["CLUSTER_DEVICES", "ClusterView", "RemoteService", "StackObservation"]
+__all__ = ["CLUSTER_DEVICES", "ClusterView", "StackObservation"]
 
 S = TypeVar("S", bound=Status)
 
 CLUSTER_DEVICES = f"cluster{DEVICES_SUFFIX}"
 """The name under which an observation has the devices of all services in the topic `edgewater.status`."""
-
-
-class RemoteService(NamedTuple):
-    """A process that publishes its status to the log. The times in `status` are by the reader's clock.
-
-    `is_replaced` says that it has ended and that other services do its work. `name` is its own, without `~2`.
-    """
-
-    instance: str
-    host: str
-    status: Status
-    memory_bytes: int | None
-    is_alive: bool
-    is_replaced: bool
-    unheard_s: float
-    name: str
-    stack_id: str
 
 
 class ClusterView(NamedTuple):
@@ -70,13 +55,22 @@ class StackObservation:
     """It is None beside an `up` that is the only known user of its log."""
     sharing_problem: str = ""
     """Why the log cannot tell whether such an `up` has company."""
+    membership: Membership | None = None
+    """It is None unless the directory belongs to a cluster of hosts, whose log the reader follows."""
+    hosts: tuple[HostView, ...] = ()
+    """The hosts of that cluster. With them, the names of a further host's services end in its own."""
+
+    @property
+    def up_name(self) -> str:
+        """The name of the status of the directory's own `up`."""
+        return next((qualify_name("up", host.name) for host in self.hosts if host.is_own), "up")
 
     def get_remote_service(self, name: str) -> RemoteService | None:
         return None if self.cluster is None else self.cluster.services.get(name)
 
     def get_running_up(self) -> UpStatus | None:
-        up = self.get_status("up", UpStatus)
-        return up if up is not None and up.state != "stopped" and self.alive.get("up") else None
+        up = self.get_status(self.up_name, UpStatus)
+        return up if up is not None and up.is_running_if(is_alive=self.alive.get(self.up_name, False)) else None
 
     def get_status(self, name: str, status_type: type[S]) -> S | None:
         status = self.files.get(name)

@@ -12,6 +12,7 @@ from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
+from .host_view import TAKEOVER_S
 from .observation import StackObservation
 from .report_types import DeviceStats, StatusReport
 
@@ -69,10 +70,19 @@ def _make_device_problem(device: DeviceStats, text: str, cause: str, since: floa
     )
 
 
+def _may_be_moving(device: DeviceStats, document: StatusReport) -> bool:
+    """Return True if the device has fallen silent with a host, and still has time to find another."""
+    due_at = (device["seen_at"] or 0.0) + 2 * (device["usual_s"] or 0.0)
+    gone_at = [host["heard_at"] or 0.0 for host in document["hosts"] if host["state"] in ("stopped", "lost")]
+    return any(document["at"] - TAKEOVER_S < at_s <= due_at for at_s in gone_at)
+
+
 def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport) -> Iterator[Condition]:
     """Yield one problem for each of `devices` that has any. A local agent reports its functions as a service."""
     local_devices = {function["device"] for function in document["functions"]}
     for device in devices:
+        if device["silent"] and _may_be_moving(device, document):
+            continue
         if device["silent"] and device["seen_at"] is not None:
             text = f"is silent: it was last seen {format_duration(document['at'] - device['seen_at'])} ago"
             text += f", and usually sends every {format_duration(device['usual_s'])}" if device["usual_s"] else ""

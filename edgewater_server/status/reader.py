@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -16,8 +17,10 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import STATUS_BYTES_MAX, is_foreign_link
 from edgewater.system.processes.process_state import memory_bytes
 from lake.stores.location import LAKE_SUBFOLDER, locate_lake
+from stream_jobs.cluster_hosts import HOSTS_FILE, read_cluster
 
 from .disk_space import DiskSpace, measure_disks
+from .host_view import Membership
 from .observation import StackObservation
 from .report_types import LakeStats
 
@@ -95,8 +98,17 @@ def observe_stack(directory: Path, read_lake_stats: Callable[[], LakeStats] | No
     source.wait_until_ready()
     lake: LakeStats = {} if read_lake_stats is None else read_lake_stats()
     if (directory / "run").is_dir():
-        return source.merge(_observe_directory(directory, lambda: lake))
+        return source.merge(_add_membership(_observe_directory(directory, lambda: lake), directory))
     return source.merge(StackObservation(str(directory), time.time(), {}, {}, {}, lake))
+
+
+def _add_membership(local: StackObservation, directory: Path) -> StackObservation:
+    try:
+        if (cluster := read_cluster(directory)) is None:
+            return local
+        return dataclasses.replace(local, membership=Membership(cluster, (directory / HOSTS_FILE).stat().st_mtime))
+    except (StopError, OSError) as error:
+        return dataclasses.replace(local, sharing_problem=f"the list of hosts cannot be read: {error}")
 
 
 def observe_services(directory: Path) -> StackObservation:

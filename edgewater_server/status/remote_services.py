@@ -2,7 +2,7 @@
 
 A process is known by its random instance id, and is alive while its heartbeats arrive. One that has ended is listed
 until a process of the same name starts or an operator forgets it. Otherwise it is listed for REPLACED_S if other
-services do its work, and for a day if none does.
+services do its work, and for a day if none does or if it belongs to a host of a cluster.
 
 All times are the log's, unless a name says otherwise.
 """
@@ -19,7 +19,7 @@ from stream_jobs.shared_status import records
 from stream_jobs.shared_status.records import StatusRecord
 
 from .coverage import is_replaced
-from .observation import RemoteService
+from .host_view import RemoteService
 
 __all__ = ["DOWN_AFTER_S", "REPLACED_S", "RemoteServices"]
 
@@ -92,9 +92,8 @@ class RemoteServices:
                 is_superseded = process.heard_s < last_start_s or (has_live_namesake and process.has_stopped)
                 is_superseded |= record.instance in self._forgotten
                 replaced = not (is_alive or is_superseded) and is_replaced(process.status, live_statuses)
-                if not is_alive and (
-                    is_superseded or unheard_s > (REPLACED_S if replaced else records.ROSTER_WINDOW_S)
-                ):
+                listed_s = REPLACED_S if replaced and not record.cluster_host else records.ROSTER_WINDOW_S
+                if not is_alive and (is_superseded or unheard_s > listed_s):
                     del self._processes[record.instance]
                     continue
                 status = process.status.shift(record.clock_offset_s - offset_s)
@@ -109,6 +108,8 @@ class RemoteServices:
                         unheard_s,
                         name,
                         record.stack_id,
+                        record.cluster_host,
+                        record.release,
                     )
                 )
             services |= {name + (f"~{index + 1}" if index else ""): service for index, service in enumerate(listed)}

@@ -21,11 +21,13 @@ from edgewater.status.unread_topics import TOPICS_MAX, UnreadTopicEntry
 from .alarm_summary import find_alarm_status, list_failing_receivers
 from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
+from .host_problems import add_host_problems
 from .job_summary import is_outdated_stop
 from .observation import StackObservation
 from .problems import find_service_problems, name_device_problems
 from .report_types import (
     AlertEntry,
+    HostEntry,
     MaintenanceStats,
     ProblemEntry,
     ProcessStatus,
@@ -34,7 +36,7 @@ from .report_types import (
     TableEntry,
     WarningEntry,
 )
-from .service_health import describe_process, find_process_problems
+from .service_health import describe_process, find_process_problems, list_supervised_services
 from .throughput import get_bridge_stats, get_broker_stats, get_worker_stats, list_function_stats
 from .warnings import collect_warnings, find_disk_warnings
 
@@ -70,6 +72,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
         "notes": [],
         "unread_topics": _collect_unread_topics(now),
         "stack": _describe_stack(stack, running=running),
+        "hosts": _describe_hosts(now),
         "processes": processes,
         "brokers": [get_broker_stats(name, broker) for name, broker in select(MqttStatus)],
         "bridges": [get_bridge_stats(name, source, now, before) for name, source in select(SourceStatus)],
@@ -111,7 +114,7 @@ def find_server_conditions(now: StackObservation, document: StatusReport) -> lis
 
     conditions += find_disk_warnings(now, document["processes"])
     conditions += [warning for warning in collect_warnings(now) if not is_outdated_stop(warning, document)]
-    return conditions + list_grace_warnings(now, document["devices"])
+    return add_host_problems(now, conditions) + list_grace_warnings(now, document["devices"])
 
 
 def _add_condition(document: StatusReport, condition: Condition) -> None:
@@ -148,17 +151,17 @@ def _add_condition(document: StatusReport, condition: Condition) -> None:
 
 def _find_stack(now: StackObservation) -> tuple[UpStatus | None, bool]:
     """Return the status of `edgewater up`, if there is one, and whether it is running."""
-    stack = now.get_status("up", UpStatus)
+    stack = now.get_status(now.up_name, UpStatus)
     if stack is None or not stack.pid:
         return None, False  # If its status is unreadable, that does not mean that nothing runs.
-    return stack, now.alive.get("up", False) and stack.state != "stopped"
+    return stack, now.get_running_up() is not None
 
 
 def _describe_processes(now: StackObservation, stack: UpStatus | None, *, running: bool) -> list[ProcessStatus]:
     """Describe `up`, then its services in the order of their start, and then the others by name."""
-    supervised = {service["name"]: service for service in stack.services} if stack is not None and running else {}
+    supervised = list_supervised_services(now)
     others = now.files.keys() - now.select(DevicesStatus).keys() - supervised.keys()
-    names = sorted([*supervised, *sorted(others)], key=lambda name: name != "up")
+    names = sorted([*supervised, *sorted(others)], key=lambda name: not now.get_status(name, UpStatus))
     processes = [describe_process(name, now, supervised.get(name)) for name in names if name]
 
     if stack is not None and not running:
@@ -178,6 +181,20 @@ def _describe_stack(stack: UpStatus | None, *, running: bool) -> StackSummary | 
         "bootstrap_servers": stack.bootstrap_servers,
         "lake": stack.lake,
     }
+
+
+def _describe_hosts(observation: StackObservation) -> list[HostEntry]:
+    return [
+        {
+            "name": host.name,
+            "state": host.state.value,
+            "release": host.release,
+            "broker": host.entry.broker,
+            "heard_at": host.heard_at,
+            "is_own": host.is_own,
+        }
+        for host in observation.hosts
+    ]
 
 
 def _collect_tables(observation: StackObservation) -> list[TableEntry]:

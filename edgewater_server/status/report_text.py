@@ -61,6 +61,7 @@ class StatusRenderer:
         self._lines = []
         self._add_summary()
         if any(process["alive"] for process in self.document["processes"]):
+            self._add_hosts()
             self._add_devices()
             self._add_functions()
             self._add_jobs()
@@ -130,6 +131,22 @@ class StatusRenderer:
             for both in zip(texts, cells, strict=True)
         ]
         self._lines += ["", *align_columns(painted, [letter == "r" for letter in right])]
+
+    def _add_hosts(self) -> None:
+        rows: list[list[str | TableCell]] = []
+        for host in self.document["hosts"]:
+            heard_at = host["heard_at"]
+            rows.append(
+                [
+                    escape_text(host["name"]) + (" (this host)" if host["is_own"] else ""),
+                    TableCell(host["state"], _PLAIN if host["state"] in _HEALTHY_STATES else _RED),
+                    escape_text(host["release"]) or "-",
+                    "-" if heard_at is None else f"{format_duration(max(0, self.document['at'] - heard_at))} ago",
+                    escape_text(host["broker"]),
+                ]
+            )
+        if rows:
+            self._add_table(["HOST", "STATE", "RELEASE", "HEARD", "BROKER"], rows, "lllrl")
 
     def _add_processes(self) -> None:
         rows: list[list[str | TableCell]] = []

@@ -23,6 +23,7 @@ __all__ = [
     "DeviceSection",
     "DeviceStats",
     "FunctionStats",
+    "HostEntry",
     "HttpStats",
     "LakeStats",
     "MaintenanceStats",
@@ -49,6 +50,17 @@ class StackSummary(TypedDict):
     http_urls: list[str]
     bootstrap_servers: str
     lake: str
+
+
+class HostEntry(TypedDict):
+    """A host of a cluster. `state` is running, starting, stopped or lost, or unknown if the reader is cut off."""
+
+    name: str
+    state: str
+    release: str
+    broker: str
+    heard_at: float | None
+    is_own: bool
 
 
 class ProcessStatus(TypedDict):
@@ -306,6 +318,7 @@ class StatusReport(TypedDict):
     notes: list[WarningEntry]
     unread_topics: list[UnreadTopicEntry]
     stack: StackSummary | None
+    hosts: list[HostEntry]
     processes: list[ProcessStatus]
     brokers: list[BrokerStats]
     bridges: list[BridgeStats]

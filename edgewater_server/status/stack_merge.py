@@ -14,7 +14,8 @@ from typing import NamedTuple
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.services import UpStatus
 
-from .observation import RemoteService, StackObservation
+from .host_view import RemoteService
+from .observation import StackObservation
 
 __all__ = ["Selection", "select_services"]
 
@@ -29,6 +30,12 @@ class Selection(NamedTuple):
 def select_services(local: StackObservation, services: Mapping[str, RemoteService]) -> Selection | None:
     """Return what an observation consists of, or None if the files of `up` tell everything."""
     up = local.get_status("up", UpStatus)
+    # Only the hosts of a cluster read each other's `up`. To an `up` that has left one, its hosts are retired.
+    services = {
+        name: service
+        for name, service in services.items()
+        if not isinstance(service.status, UpStatus) and (up is None or not _is_of_former_host(service, up))
+    }
     if up is None:
         return _prefer_topic(local, services)
 
@@ -39,6 +46,10 @@ def select_services(local: StackObservation, services: Mapping[str, RemoteServic
     living = _keep_files(local, {name for name in local.files if local.alive.get(name) and name != "up"})
     has_successor = bool(living.files) or any(service.status.state != "stopped" for service in others)
     return _prefer_topic(living, services) if has_successor else None
+
+
+def _is_of_former_host(service: RemoteService, up: UpStatus) -> bool:
+    return bool(service.cluster_host) and service.stack_id != up.stack_id and not service.is_alive
 
 
 def _prefer_topic(local: StackObservation, services: Mapping[str, RemoteService]) -> Selection:

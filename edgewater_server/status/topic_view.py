@@ -23,6 +23,7 @@ from stream_jobs.shared_status import records
 from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.records import StatusRecord
 
+from .host_merge import HostSelection, select_hosts
 from .observation import CLUSTER_DEVICES, ClusterView, StackObservation
 from .remote_devices import RemoteDevices, skip_outdated_lists
 from .remote_services import DOWN_AFTER_S, RemoteServices
@@ -115,13 +116,19 @@ class TopicView:
             log_now_s = self._log_clock.convert_monotonic(self._current_at_s if is_current else now_s)
             offset_s = self._log_clock.get_offset_s()
             services = self._services.list_services(log_now_s, offset_s, any_alive=is_current and self._has_seen_append)
-        if (selection := select_services(local, services)) is None:
-            return dataclasses.replace(local, sharing_problem=error)
+        problem = "" if is_current else error or f"the log has not answered for {DOWN_AFTER_S:g} s"
+        if local.membership is not None:
+            selection = select_hosts(local, local.membership, services.values(), problem)
+        else:
+            chosen = select_services(local, services)
+            selection = None if chosen is None else HostSelection(*chosen, problem)
+        if selection is None:
+            return dataclasses.replace(local, sharing_problem=error or local.sharing_problem)
 
         sources = [
             item.instance for item in services.values() if item.is_alive and isinstance(item.status, SourceStatus)
         ]
-        local, services = selection
+        local, services, problem = selection
         statuses = {name: service.status for name, service in services.items()}
         expectations = get_expectations()
         with self._lock:
@@ -142,7 +149,7 @@ class TopicView:
                 **{name: service.memory_bytes if service.is_alive else None for name, service in services.items()},
             },
             cluster=ClusterView(
-                "" if is_current else error or f"the log has not answered for {DOWN_AFTER_S:g} s",
+                problem,
                 f"a record of {LOG_STATUS} was skipped: {skipped}"
                 if log_now_s - skipped_at_s < records.LIVE_WINDOW_S
                 else "",

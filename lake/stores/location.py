@@ -58,8 +58,7 @@ def find_lake_of(directory: Path) -> str | None:
     # A copy of a stack's directory still names the original's lake, and a command must not change that one.
     if not is_url(reported) and Path(reported).name == LAKE_SUBFOLDER and Path(reported, "../run/up.json").exists():
         return own
-    is_running = status.is_writer_alive()
-    return reported if is_running or own is None else own
+    return reported if status.is_running or own is None else own
 
 
 def has_lake(location: str, retry_s: float | None = None) -> bool:
@@ -131,7 +130,7 @@ def _find_configured_lake(file: Path | None) -> str | None:
 
 def _is_up_running(directory: Path) -> bool:
     status = _load_up_status(directory)
-    return status is not None and bool(status.lake) and status.is_writer_alive()
+    return status is not None and bool(status.lake) and status.is_running
 
 
 def _is_same_place(first: Path | str, second: Path | str) -> bool:

@@ -18,13 +18,17 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+import msgspec
+
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.status import status_file
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.processes.process_state import memory_bytes
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.presence.tracker import PresenceRecord
 
 from . import records
+from .host_records import RELAYING_SERVICES, find_cluster_host, get_release, read_relayed_statuses
 from .log_clock import LogClock
 from .stack_id import get_stack_id
 
@@ -75,6 +79,7 @@ class StatusPublisher:
         self._stack_id = get_stack_id()
         self._started_s = clock.monotonic_s()
         self._name = ""
+        self._cluster_host = ""
         self._status = b""
         self._devices: DeviceList | None = None
         self._list_number = 0
@@ -150,15 +155,29 @@ class StatusPublisher:
         roster_due_s = 0.0
         while True:
             is_last = self._closing.is_set()
-            status = self._encode(records.STATUS, body=records.compress(self._status))
-            values = [(records.LIVE, status), *((records.LIVE, value) for value in self._take_devices())]
-            if is_last or self._clock.monotonic_s() >= roster_due_s:
+            previous_host, self._cluster_host = self._cluster_host, find_cluster_host()
+            statuses = [self._encode(records.STATUS, body=records.compress(self._status)), *self._relay_statuses()]
+            values = [(records.LIVE, value) for value in (*statuses, *self._take_devices())]
+            if is_last or self._clock.monotonic_s() >= roster_due_s or self._cluster_host != previous_host:
                 roster_due_s = self._clock.monotonic_s() + records.ROSTER_INTERVAL_S
-                values.append((records.ROSTER, status))
+                values += [(records.ROSTER, status) for status in statuses]
             self._append(writer, values)
             if is_last:
                 return
             self._closing.wait(records.HEARTBEAT_S)
+
+    def _relay_statuses(self) -> Iterator[bytes]:
+        if not self._cluster_host or self._name not in RELAYING_SERVICES:
+            return
+        for relayed in read_relayed_statuses():
+            record = msgspec.structs.replace(
+                self._make_record(records.STATUS, body=records.compress(relayed.data)),
+                name=qualify_name(relayed.name),
+                instance=f"{self._stack_id}-{relayed.instance}",
+                uptime_s=relayed.uptime_s,
+                memory_bytes=None,
+            )
+            yield records.encode_record(record)
 
     def _take_devices(self) -> list[bytes]:
         if (queued := self._devices) is None:
@@ -174,19 +193,23 @@ class StatusPublisher:
         ]
 
     def _encode(self, kind: str, **fields: Any) -> bytes:
-        record = records.StatusRecord(
+        return records.encode_record(self._make_record(kind, **fields))
+
+    def _make_record(self, kind: str, **fields: Any) -> records.StatusRecord:
+        return records.StatusRecord(
             records.VERSION,
             kind,
-            self._name,
+            qualify_name(self._name),
             self.instance,
             socket.gethostname(),
             self._clock.monotonic_s() - self._started_s,
             self.log_clock.get_offset_s(),
             memory_bytes(os.getpid()) if kind == records.STATUS else None,
             stack_id=self._stack_id,
+            cluster_host=self._cluster_host,
+            release=get_release() if self._cluster_host else "",
             **fields,
         )
-        return records.encode_record(record)
 
     def _append(self, writer: _Writer, values: Sequence[tuple[int, bytes]]) -> None:
         sent_s = self._clock.monotonic_s()

@@ -73,7 +73,8 @@ class StatusRecord(msgspec.Struct, array_like=True, frozen=True):
 
     `at_s` and all times in `body` are by the service's clock; adding `clock_offset_s` gives the log's time. A device
     list has the next `number` of its instance, and comes in `parts` records. Unless it `is_complete`, it has only the
-    devices that have changed since the previous list. Only a service of `edgewater up` has a `stack_id`.
+    devices that have changed since the previous list. Only a service of `edgewater up` has a `stack_id`, and
+    only one of a cluster of hosts has a `cluster_host` and a `release`.
     """
 
     version: int
@@ -91,6 +92,8 @@ class StatusRecord(msgspec.Struct, array_like=True, frozen=True):
     parts: int = 1
     is_complete: bool = False
     stack_id: str = ""
+    cluster_host: str = ""
+    release: str = ""
 
 
 _record_decoder = msgspec.msgpack.Decoder(StatusRecord)

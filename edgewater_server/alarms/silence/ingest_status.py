@@ -94,7 +94,7 @@ def read_ingest_status(directory: Path, needs_devices: bool) -> IngestStatus:
         "problems": list_all_problems(stack, report, with_devices=needs_devices),
     }
     status["workers_age_s"] = _measure_workers_age_s(report, status["partitions"].keys())
-    status = _adapt_to_bridges(_adapt_to_cluster(status, stack), stack)
+    status = _adapt_to_bridges(_adapt_to_hosts(_adapt_to_cluster(status, stack), stack), stack)
 
     needed = {bridge["name"] for bridge in status["bridges"]}
     reporting = {
@@ -183,6 +183,25 @@ def _adapt_to_cluster(status: IngestStatus, stack: StackObservation) -> IngestSt
         "gaps": ["a bridge"] if count_missing_shards(stack) else [],
         "shards": " ".join(shard_ranges.get(bridge["name"], "") for bridge in bridges),
     }
+
+
+def _adapt_to_hosts(status: IngestStatus, stack: StackObservation) -> IngestStatus:
+    """Wait for the takeover of a host that is away. The observation has none of its services, so they stop nothing."""
+    partitions = dict(status["partitions"])
+    devices = status["devices"]
+    for host in stack.hosts:
+        if not host.state.is_away:
+            continue
+        if host.heard_at is not None and host.is_being_taken_over(status["at"]):
+            # Silence is measured up to this time, so its agents can move before any of them is overdue.
+            devices = devices | {"at": min(devices["at"], host.heard_at)}
+
+        # Rows may wait in its worker's partitions until another worker reports them.
+        for service in host.services.values():
+            if isinstance(service.status, WorkerStatus) and service.status.job == DEFAULT_JOB:
+                for number in map(int, service.status.partitions):
+                    partitions.setdefault(number, {"partition": number, "offset": None, "end": None, "lag": None})
+    return status | {"partitions": partitions, "devices": devices}
 
 
 def allow_for_workers(document: IngestStatus, committed_until: datetime | None) -> datetime | None:

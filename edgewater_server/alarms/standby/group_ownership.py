@@ -7,6 +7,7 @@ that cannot work is passed over by the rule of `stream_jobs/failover.py`.
 Guarantees: the last assignment stays in force while the log is unreachable. A service that gets none within
 JOIN_TIMEOUT_S, or is refused, is an owner until it gets one. But one that has stood back knows of another service,
 which it would fence again. It stands by until the group answers, or for _REFUSED_RETRY_S if the group refuses it.
+A further host of a cluster is the owner only if the group has chosen it, because the first host may be one too.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import time
 from collections.abc import Mapping
 
 from edgewater.protocol.topics import LOG_SHARDS
+from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, qualify_name
 from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
 from stream_jobs.group_lake import GroupLake, OtherLakeError, find_refusals
 from stream_jobs.kafka_client import ALARMS_GROUP, Assignor, GroupMembership, MemberSettings
@@ -63,8 +65,13 @@ class GroupOwnership:
         self._member: GroupMembership | None = None
         self._joined_s = 0.0
         self._stood_back_s: float | None = None
+        self._is_first_host = get_host_name() == FIRST_HOST
         self._assignment = b""
         self.problem = ""
+
+    @property
+    def _may_start_alone(self) -> bool:
+        return self._is_first_host and self._stood_back_s is None
 
     @property
     def is_standby(self) -> bool:
@@ -88,20 +95,21 @@ class GroupOwnership:
 
         if member.failure is not None:
             self._assignment = b""
-            if self._stood_back_s is None or time.monotonic() > self._stood_back_s + _REFUSED_RETRY_S:
+            has_waited = self._stood_back_s is None or time.monotonic() > self._stood_back_s + _REFUSED_RETRY_S
+            if has_waited and self._is_first_host:
                 self.problem = str(member.failure)
         elif (latest := member.latest) is not None:
             self._check_admission(latest[1])
             self._assignment = latest[1]
             self.problem = ""
-        elif self._stood_back_s is None and not self.problem and time.monotonic() > self._joined_s + JOIN_TIMEOUT_S:
+        elif self._may_start_alone and not self.problem and time.monotonic() > self._joined_s + JOIN_TIMEOUT_S:
             self.problem = f"the log at {self._connection.bootstrap_servers} has not let it join group {ALARMS_GROUP}"
 
         if self._assignment == _STANDBY:
             return Role.STANDBY
         if self._assignment or self.problem:
             return Role.OWNER
-        return Role.UNDECIDED if self._stood_back_s is None else Role.STANDBY
+        return Role.UNDECIDED if self._may_start_alone else Role.STANDBY
 
     def _check_admission(self, assignment: bytes) -> None:
         if assignment.startswith(_REFUSED):
@@ -116,10 +124,10 @@ class GroupOwnership:
     def _join(self) -> GroupMembership:
         settings = MemberSettings(
             connection=self._connection,
-            client_id="edgewater-alarms",
+            client_id=qualify_name("edgewater-alarms"),
             group=ALARMS_GROUP,
             topic=LOG_SHARDS,
-            name=f"{time.time_ns():020d}-{secrets.token_hex(4)}",
+            name=qualify_name(f"{time.time_ns():020d}-{secrets.token_hex(4)}"),
             user_data=b"",
             session_timeout_s=SESSION_TIMEOUT_S,
         )

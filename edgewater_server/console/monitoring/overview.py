@@ -10,6 +10,7 @@ from edgewater_server.status.report_types import (
     AlertEntry,
     BridgeStats,
     DeviceCounts,
+    HostEntry,
     OpenAlarm,
     StackSummary,
     StatusReport,
@@ -79,6 +80,7 @@ class Overview(TypedDict):
     devices: DeviceCounts
     log: LogFlow
     lake: LakeFlow
+    hosts: list[HostEntry]
     parts: list[dict[str, object]]
     places: list[dict[str, str]]
     alarms: list[AlertEntry]
@@ -187,6 +189,7 @@ def build_overview(document: StatusReport) -> Overview:
             "dead_letters": document["lake"].get("dead_letters"),
             "past": [],
         },
+        "hosts": document["hosts"],
         "parts": [
             {
                 "name": process["name"],

@@ -22,6 +22,7 @@ METRICS = {
     "edgewater_warnings": ("gauge", "Warnings that `edgewater status` reports."),
     "edgewater_warning": ("gauge", "Warnings, by the service that reports them and by what they are about."),
     "edgewater_alarms_open": ("gauge", "Alarms that are open."),
+    "edgewater_hosts": ("gauge", "Hosts of a cluster, by their state and release."),
     "edgewater_parts": ("gauge", "Processes of a service that are in this state."),
     "edgewater_part_restarts_total": ("counter", "Restarts of a service."),
     "edgewater_part_memory_bytes": ("gauge", "Resident memory of a service."),
@@ -90,6 +91,8 @@ def format_metrics(document: StatusReport, disks: list[DiskUsage], *, devices: b
 
 def _iter_samples(document: StatusReport, disks: list[DiskUsage], *, devices: bool) -> Iterator[Sample]:
     yield from _iter_health_samples(document, devices=devices)
+    for host in document["hosts"]:
+        yield "edgewater_hosts", {"host": host["name"], "state": host["state"], "release": host["release"]}, 1
     for service in document["processes"]:
         name = _get_part_label(service["name"], devices=devices)
         yield "edgewater_parts", {"part": name, "state": service["state"]}, 1

@@ -9,6 +9,7 @@ reader.report()
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import json
 from collections.abc import Iterator, Sequence
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.system.clock import ManualClock
+from edgewater_server.status.host_view import Membership
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
@@ -39,6 +41,7 @@ class FakeService:
         self.runs = True
         self.instance = instance
         self._stack_id = fields.pop("stack_id", "")
+        self._cluster_host = fields.pop("cluster_host", "")
         self.fields = fields
         self.skew_s = skew_s
         self.number = 0
@@ -55,13 +58,17 @@ class FakeService:
     def _encode(self, kind: str, body: bytes, **more: Any) -> bytes:
         uptime_s = self._cluster.now_s - self._started_s
         more["stack_id"] = self._stack_id
+        if self._cluster_host:
+            more |= {"cluster_host": self._cluster_host, "release": "0.8.0"}
         return records.encode_record(
             records.StatusRecord(1, kind, self._name, self.instance, "box", uptime_s, -self.skew_s, 7, body, **more)
         )
 
+    def describe(self) -> dict[str, Any]:
+        return {"name": self._name, "pid": 1, "started_at": self._started_at, "at": self.now_s, **self.fields}
+
     def beat(self) -> None:
-        status = {"name": self._name, "pid": 1, "started_at": self._started_at, "at": self.now_s, **self.fields}
-        value = self._encode(records.STATUS, records.compress(json.dumps(status).encode()))
+        value = self._encode(records.STATUS, records.compress(json.dumps(self.describe()).encode()))
         self._cluster.append(records.LIVE, value)
         if self._cluster.now_s >= self._roster_due_s:
             self._roster_due_s = self._cluster.now_s + records.ROSTER_INTERVAL_S
@@ -89,6 +96,7 @@ class FakeReader:
         self.view = TopicView(self.clock)
         self.is_connected = True
         self.expectations = Expectations()
+        self.membership: Membership | None = None
         self.records_read = 0
         self._cluster = cluster
         self._positions: dict[int, int] = {}
@@ -108,7 +116,7 @@ class FakeReader:
         local = StackObservation(
             str(self._cluster.directory), self.clock.time_us() / 1e6, parse_statuses(files or {}), alive or {}, {}, {}
         )
-        return self.view.merge(local, lambda: self.expectations, "")
+        return self.view.merge(dataclasses.replace(local, membership=self.membership), lambda: self.expectations, "")
 
     def report(self) -> StatusReport:
         return build_status_report(self.observe(), None)

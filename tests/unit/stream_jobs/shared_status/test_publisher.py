@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import threading
 from collections.abc import Iterator, Sequence
@@ -16,6 +17,7 @@ from edgewater.status.status_file import StatusFile, read_status, set_status_sin
 from edgewater.system.clock import ManualClock
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.shared_status import publisher as publisher_module
 from stream_jobs.shared_status import records
@@ -105,6 +107,26 @@ def test_status_without_a_run_directory_is_repeated_with_the_offset_of_the_logs_
     assert [
         records.decode_status(item.body)["durable_rows"] for item in topic.select(records.STATUS, records.ROSTER)
     ] == [3]
+
+
+def test_bridge_of_a_further_host_adds_the_hosts_name_and_relays_up_and_its_agent(
+    topic: FakeWriter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
+    (tmp_path / HOST_NAME_FILE).parent.mkdir()
+    (tmp_path / HOST_NAME_FILE).write_text("b\n")
+    status = StatusFile(tmp_path / "run", "bridge")
+    services = [{"name": name, "pid": 5, "restarts": 0} for name in ("bridge", "agent-pi", "agent-ended")]
+    files = {"up": {"kind": "up", "services": services}, "agent-pi": {"kind": "agent", "pid": 5}}
+    for name, fields in (files | {"agent-ended": {"kind": "agent", "pid": 4}}).items():
+        (tmp_path / "run" / f"{name}.json").write_text(json.dumps(fields))
+    status.write(BridgeStatus())
+    topic.finish_round()
+
+    published = topic.select(records.STATUS)
+    assert [record.name for record in published] == ["bridge.b", "up.b", "agent-pi.b"]
+    assert {(record.cluster_host, bool(record.release)) for record in published} == {("b", True)}
+    assert read_status(tmp_path / "run", "bridge") is not None
 
 
 @pytest.mark.parametrize(("has_stopped", "state"), [(True, "stopped"), (False, "running")])

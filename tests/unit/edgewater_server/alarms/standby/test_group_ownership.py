@@ -11,6 +11,7 @@ from edgewater.errors import StopError
 from edgewater_server.alarms.standby import group_ownership
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Role
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.kafka_connection import KafkaConnection
 
 
@@ -46,6 +47,22 @@ def test_fenced_service_that_the_group_refuses_runs_again_after_a_minute(group: 
     assert ownership.claim() is Role.STANDBY
     group.now_s += 61
     assert (ownership.claim(), ownership.problem) == (Role.OWNER, "not authorized")
+
+
+@pytest.mark.parametrize("failure", [None, StopError("not authorized")])
+def test_further_host_is_the_owner_only_if_the_group_chooses_it(
+    group: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: StopError | None
+) -> None:
+    monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
+    (tmp_path / HOST_NAME_FILE).parent.mkdir()
+    (tmp_path / HOST_NAME_FILE).write_text("b")
+    group.failure = failure
+    ownership = GroupOwnership(KafkaConnection())
+    for _ in range(3):
+        assert (ownership.claim(), ownership.is_standby) == (Role.STANDBY, True)
+        group.now_s += JOIN_TIMEOUT_S + 1
+    group.failure, group.latest = None, (1, b"alone")
+    assert ownership.claim() is Role.OWNER
 
 
 def test_service_of_up_yields_to_one_in_its_directory_that_has_no_log(group: SimpleNamespace, tmp_path: Path) -> None:
