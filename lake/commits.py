@@ -13,9 +13,10 @@ Modules that only writers need are imported where they are used, so that `edgewa
 
 from __future__ import annotations
 
+import copy
 import os
 import socket
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -37,7 +38,7 @@ from lake.tables.minute_view import is_view
 from lake.transaction_log.background_publisher import NEAR, REMOTE
 from lake.transaction_log.coordinator import AbortedError, Coordinator
 from lake.transaction_log.identity import find_lake
-from lake.transaction_log.log_state import LakeParameters, PositionState
+from lake.transaction_log.log_state import LakeParameters, LogState, PositionState
 from lake.transaction_log.object_store_log import open_transaction_log
 from lake.transaction_log.progress import LakeProgress, summarize_progress
 from lake.transaction_log.records import Record, decode_record
@@ -103,6 +104,7 @@ class Commits:
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self.clock = clock
+        self._guard: Callable[[LogState], str] | None = None
         self.coordinator = Coordinator(
             log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
         )
@@ -123,6 +125,15 @@ class Commits:
     def close(self) -> None:
         """Release the leader lease, if this handle holds it. The handle stays usable."""
         self.coordinator.release()
+
+    def with_guard(self, guard: Callable[[LogState], str]) -> Self:
+        """Return a view of this handle whose writes raise FencedError if `guard` returns an objection.
+
+        `guard` gets the state just before each transaction, and the current one before rows are exposed.
+        """
+        guarded = copy.copy(self)
+        guarded._guard = guard  # noqa: SLF001 - a copy of this object
+        return guarded
 
     def read_position(self, job: str, partition: int) -> ConsumerPosition:
         """Return the consumer position of `job` in `partition`, including commits that are not published yet."""
@@ -199,9 +210,15 @@ class Commits:
             RetryError: The outcome is unknown. Call again with the same argument.
             RejectError: A table that is being widened has received rows that cannot be converted.
         """
+
+        def find_conflict(log_state: LogState) -> str | None:
+            if self._guard is not None and (objection := self._guard(log_state)):
+                return objection
+            return None if prepared.find_conflict is None else prepared.find_conflict(log_state)
+
         while True:
             try:
-                return self.coordinator.commit(prepared.decision, prepared.find_conflict)
+                return self.coordinator.commit(prepared.decision, find_conflict)
             except AbortedError as error:
                 try:
                     if error.reason in ("files", "schema") and prepared.catch_up():
@@ -261,13 +278,13 @@ class Commits:
             FencedError: Another process has advanced one of the consumer positions.
             RetryError: The storage failed.
         """
-        return self._uncommitted.expose(appends, links)
+        return self._uncommitted.expose(appends, links, self._guard)
 
     def open_uncommitted_writer(self) -> UncommittedAccess:
         """Return a writer for a step's uncommitted results, which are independent of `expose_uncommitted()`."""
         # The prefix hides the files from earlier releases, whose steps would take the results for committed ones.
         holder = f"step-{paths.new_id()}"
-        return UncommittedAccess(self.storage, self.coordinator, self.clock, holder, polls=False)
+        return UncommittedAccess(self.storage, self.coordinator, self.clock, holder, polls=False, guard=self._guard)
 
     def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.

@@ -22,6 +22,7 @@ __all__ = [
     "FreshnessEntry",
     "MaintenanceEntry",
     "PartitionEntry",
+    "ProjectDifference",
     "RunnerEntry",
     "StepsEntry",
     "TableHostStatus",
@@ -76,6 +77,15 @@ class RunnerEntry(TypedDict):
     job: dict[str, Any]
     job_id: str
     inputs: list[tuple[str, str]]
+    digest: NotRequired[str]
+
+
+class ProjectDifference(TypedDict):
+    """The files in which a host differs from the first, and what follows. Without any, the first's are unknown."""
+
+    host: str
+    files: list[str]
+    effects: list[str]
 
 
 class CatalogJobs(TypedDict):
@@ -174,9 +184,15 @@ class WorkerStatus(TableHostStatus):
     upkeep: MaintenanceEntry | None = None
     catalog: CatalogJobs | None = None
     runner: RunnerEntry | None = None
+    project: ProjectDifference | None = None
 
     def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
+
+        if self.project is not None:
+            host = self.project["host"]
+            text = _describe_project(self.project)
+            yield Condition(part, f"host {host}", text, cause="differs", kind="project", name=host, version=text)
 
         for failure in self.failing:
             dead_letters = failure["batches"]
@@ -197,3 +213,11 @@ class WorkerStatus(TableHostStatus):
             if "at" in failure:
                 failure["at"] += offset_s
         return msgspec.structs.replace(super().shift(offset_s), failing=failing)
+
+
+def _describe_project(difference: ProjectDifference) -> str:
+    if not difference["files"]:
+        return "runs no jobs and deletes no old rows until the first host has described its project; start `up` there"
+
+    files, effects = ", ".join(difference["files"]), ", and ".join(difference["effects"])
+    return f"differs from the first host in {files}, so it {effects}; pull the project on {difference['host']}"

@@ -111,6 +111,9 @@ class AutoReloader:
         """The paths of the files whose saved version has not worked since `up` started."""
         return {str(watcher.file.path) for watcher in self._watchers if watcher.is_standing_in or watcher.start_error}
 
+    def list_running_versions(self) -> dict[Program, Version]:
+        return {watcher.file.program: watcher.running for watcher in self._watchers}
+
     def unwatch(self, file: WatchedFile) -> Version:
         """Stop watching `file`, and return its last good version."""
         watcher = next(watcher for watcher in self._watchers if watcher.file is file)
@@ -155,7 +158,7 @@ class _FileWatcher:
         self._supervisor = supervisor
         self._check_dir = check_dir
         self._report = report
-        self.good = self._running = replace(first, added={})
+        self.good = self.running = replace(first, added={})
         file.store_first(self.good)
         self._sync(first.paths)
         self._paths = first.paths
@@ -194,7 +197,7 @@ class _FileWatcher:
                 self._supervisor.check()
                 time.sleep(0.05)
         self._has_services = True
-        if self._running.declares_nothing:
+        if self.running.declares_nothing:
             self._report(f"{WARNING} {self.file.get_notice()}")
 
     def stand_in(self, stand_in: StandIn) -> None:
@@ -232,13 +235,13 @@ class _FileWatcher:
     def start_error(self) -> str:
         """Why the running version failed at the start, as long as the changes that may be the cause are untried."""
         failed = self._failed_start
-        if failed is None or failed.version != self._running or not self._restart_warning:
+        if failed is None or failed.version != self.running or not self._restart_warning:
             return ""
         return failed.reason
 
     @property
     def is_on_trial(self) -> bool:
-        return self._running != self.good
+        return self.running != self.good
 
     def retry_after(self, loaded: _FileWatcher) -> None:
         """Check a rejected version again: `loaded` may have had a function of the same name."""
@@ -273,7 +276,7 @@ class _FileWatcher:
 
     def _poll_file(self, now_s: float) -> None:
         if (target := os.path.realpath(self.file.path)) != self._target:
-            self.file.store(self._running)  # A link now leads elsewhere, and copies are also found by that path.
+            self.file.store(self.running)  # A link now leads elsewhere, and copies are also found by that path.
             self._target = target
 
         changed_data = self.file.find_changed_data()
@@ -309,7 +312,7 @@ class _FileWatcher:
         if version.paths != self._paths:
             self._paths = version.paths
             self._is_unread = True
-        elif version != self._running or changed_data or (is_saved_again and self.file.reloads_unchanged):
+        elif version != self.running or changed_data or (is_saved_again and self.file.reloads_unchanged):
             self._start_check(version, changed_data, now_s)
         else:
             self.is_standing_in &= self.is_on_trial
@@ -326,13 +329,13 @@ class _FileWatcher:
                 self._report(f"{WARNING} {path} cannot be synced, so a power cut may damage it: {error.strerror}")
 
     def _start_check(self, version: Version, changed_data: list[Path], now_s: float) -> None:
-        self._subject = _name_changes(self.file.path, self._running, version, changed_data)
+        self._subject = _name_changes(self.file.path, self.running, version, changed_data)
         self._adds_programs = bool(version.added)
         self._is_slow_check_reported = False
         if version.error:
             self._reject(version.error)
         else:
-            self._check = VersionCheck(self.file.check_command(), version, self._running, self._check_dir, now_s)
+            self._check = VersionCheck(self.file.check_command(), version, self.running, self._check_dir, now_s)
 
     def _poll_check(self, now_s: float) -> None:
         if self._check is None:
@@ -370,7 +373,7 @@ class _FileWatcher:
     def _poll_trial(self, now_s: float) -> None:
         if not self.is_on_trial:
             return
-        if self._running.is_switched_off:
+        if self.running.is_switched_off:
             self._pass_trial()
             return
 
@@ -379,12 +382,12 @@ class _FileWatcher:
         services = [self._supervisor.services[name] for name in self._trial_services]
         failures = [f"{service.name} {service.failure}" for service in services if service.failure]
         if error := self.file.load_error() or "; ".join(failures):
-            if self.is_standing_in and self.file.is_trial_harmless(self._running, self.good):
+            if self.is_standing_in and self.file.is_trial_harmless(self.running, self.good):
                 self._schedule_recheck()
             self._activate(self.good)
             self._reject(error)
             return
-        is_loaded = self.file.is_loaded(self._running)
+        is_loaded = self.file.is_loaded(self.running)
         if is_loaded is None:
             is_loaded = now_s >= self._trial_ends_s and all(map(self._supervisor.is_stable, self._trial_services))
         if is_loaded:
@@ -392,7 +395,7 @@ class _FileWatcher:
 
     def _pass_trial(self) -> None:
         self._version_to_keep = None
-        self.good = self._running
+        self.good = self.running
         self.find_version_to_keep()  # The next trial may begin before anybody asks.
         self.is_standing_in &= bool(self._error)
 
@@ -400,9 +403,9 @@ class _FileWatcher:
         try:
             self.file.store(version)
         except OSError:
-            self.file.store(self._running)  # Some of the copies may have been replaced.
+            self.file.store(self.running)  # Some of the copies may have been replaced.
             raise
-        self._running = replace(version, added={})
+        self.running = replace(version, added={})
         self._restart_warning = _shorten(self.file.restart_warning(version))
         if self._has_services:
             self.file.reload()

@@ -3,7 +3,8 @@
 `up` does not load job files, so the job's first worker reports the number in its status.
 
 Guarantees: two versions of a job file never run together. The other processes stop before the first is restarted for a
-new version, and start once it has loaded that version.
+new version, and start once it has loaded that version. In a cluster, no process runs a version that the first host
+does not run.
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from pathlib import Path
 
 from edgewater.status.jobs import WorkerStatus
 
+from .project_follower import ProjectFollower
 from .stack import Stack
-from .watched_files import JobFile
+from .watched_files import JobFile, Version
 
 __all__ = ["JobProcesses"]
 
@@ -22,9 +24,13 @@ __all__ = ["JobProcesses"]
 class JobProcesses(JobFile):
     """A job file whose first process is the service `worker`. The others are `<worker>+2` and so on."""
 
-    def __init__(self, path: Path, stack: Stack, worker: str) -> None:
+    def __init__(self, path: Path, stack: Stack, worker: str, project: ProjectFollower) -> None:
         super().__init__(path, stack.supervisor, [worker])
         self._stack = stack
+        self._project = project
+        self._digest = ""
+        self.is_held_back = False
+        """Whether the job waits until the first host runs the same version."""
         self._others: list[str] | None = None
         """None until the first worker has reported how many there are."""
         self._notice = ""
@@ -58,7 +64,7 @@ class JobProcesses(JobFile):
 
         self._others = others
         for name in others:
-            self._stack.start_job(name, self.path)
+            self._stack.start_job(name, self.path, self._digest)
 
     def stop_others(self) -> None:
         self._supervisor.remove(*self._others or ())
@@ -66,22 +72,39 @@ class JobProcesses(JobFile):
         self._notice = ""
 
     def start(self) -> None:
-        if not self.is_switched_off:
-            self._stack.start_job(self.services[0], self.path)
+        self._project.update()
+        self.is_held_back = self._must_wait()
+        if not (self.is_switched_off or self.is_held_back):
+            self._digest = self._project.get_job_digest(self.path)
+            self._stack.start_job(self.services[0], self.path, self._digest)
+
+    def follow_project(self) -> None:
+        """Stop the job if the first host runs another version, and start it once that has ended."""
+        is_outdated = not self.is_held_back and self._digest not in ("", self._project.get_job_digest(self.path))
+        if self._must_wait() != self.is_held_back or is_outdated:
+            self.stop()
+            self.start()
+
+    def _must_wait(self) -> bool:
+        return not self.is_switched_off and not self._project.may_run(self.path)
 
     def stop(self) -> None:
         self.stop_others()
+        self._digest = ""
         if self.services[0] in self._supervisor.services:
             self._supervisor.remove(self.services[0])
 
     def reload(self) -> None:
-        if self.is_switched_off:
+        self._project.update()  # On the first host, the new process stores the digests before it registers the job.
+        if self.is_switched_off or self._digest or self.services[0] not in self._supervisor.services:
             self.stop()
-        elif self.services[0] in self._supervisor.services:
+            self.start()
+        else:
             self.stop_others()
             super().reload()
-        else:
-            self.start()
+
+    def has_loaded(self, version: Version) -> bool:
+        return not self.is_held_back and super().has_loaded(version)
 
     def get_notice(self) -> str:
         return super().get_notice() or self._notice

@@ -24,6 +24,7 @@ from .file_detection import detect_file_kinds
 from .job_processes import JobProcesses
 from .kept_versions import KeptVersions
 from .loaded_items import wait_for_functions
+from .project_follower import ProjectFollower
 from .stack import START_TIMEOUT_S, Stack
 from .up_options import UpOptions, name_job_workers
 from .watched_files import (
@@ -75,6 +76,7 @@ class Programs:
             *(Program("function", file) for file in options.functions),
             *(Program("job", file) for file in options.jobs),
         )
+        self._project = ProjectFollower(stack, reloader.list_running_versions, report)
         self._files: dict[Program, WatchedFile] = {}
         self._removed: dict[Program, Version] = {}
         """The last good versions that a rollback of the list needs, since the files may have been renamed."""
@@ -90,8 +92,13 @@ class Programs:
 
     @property
     def job_workers(self) -> list[str]:
-        """The name of the worker of each job file that is not switched off."""
-        return [file.services[0] for file in self._list_job_files() if not file.is_switched_off]
+        """The name of the worker of each job file that is neither switched off nor held back."""
+        return [file.services[0] for file in self._list_job_files() if not (file.is_switched_off or file.is_held_back)]
+
+    @property
+    def held_workers(self) -> list[str]:
+        """The name of the worker of each job file that differs from the first host's."""
+        return [file.services[0] for file in self._list_job_files() if file.is_held_back]
 
     def _list_job_files(self) -> list[JobProcesses]:
         return [file for file in self._files.values() if isinstance(file, JobProcesses)]
@@ -102,25 +109,29 @@ class Programs:
         """Start the workers, without waiting for them."""
         for file in self._options.jobs:
             self._add(Program("job", file))
+        self._project.is_complete = True
+        self._follow_project()
 
     def wait_for_jobs(self) -> None:
         """Wait for the workers, and report those that load slowly. Raise StopError if one fails."""
         deadline_s = time.monotonic() + SLOW_LOAD_S
 
         def should_go_on() -> bool:
-            return time.monotonic() > deadline_s or self._stack.is_log_damaged()
+            self._project.update()
+            return time.monotonic() > deadline_s or self._stack.is_log_damaged() or not self._project.may_run(file.path)
 
         for file in self._list_job_files():
-            if file.is_switched_off:
+            if file.is_switched_off or file.is_held_back:
                 continue
             worker = file.services[0]
             if self._kept is None:
                 self._supervisor.wait_ready(worker, float("inf"), unless=should_go_on)
             else:
                 self._stack.wait_for_optional(worker)
+            file.follow_project()
             if notice := file.get_notice():
                 self._report(f"{WARNING} {notice}")
-            else:
+            elif worker in self._supervisor.services:
                 self._stack.wait_for_log_client(worker, lambda status: status.ready is not False)
 
     def start_functions(self) -> None:
@@ -217,8 +228,14 @@ class Programs:
 
     def poll(self) -> None:
         """Start the further processes of the jobs that have just loaded."""
+        self._follow_project()
         for file in self._list_job_files():
             file.start_others()
+
+    def _follow_project(self) -> None:
+        self._project.update()
+        for file in self._list_job_files():
+            file.follow_project()
 
     def _add(self, program: Program, version: Version | None = None) -> None:
         """Watch the program's file. Start it if it is a job; functions start with their agents."""
@@ -227,7 +244,7 @@ class Programs:
             names = name_job_workers((program.path,) * (len(self._files) + 1))
             taken = {other.services[0] for other in self._list_job_files()}
             worker = next(name for name in names if name not in taken)
-            file = JobProcesses(program.path, self._stack, worker)
+            file = JobProcesses(program.path, self._stack, worker, self._project)
         else:
             file = FunctionFile(program.path, self._supervisor, self._agent_names)
         if version is None and self._kept is not None:

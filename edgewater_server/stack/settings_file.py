@@ -4,25 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from edgewater.errors import EdgewaterError, StopError
+from edgewater.errors import StopError
 from edgewater.scripts.includes import read_local_modules
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files.last_good_files import reading_copies, version_of
-from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.site.configuration import ALARM_SETTINGS, ALARM_TABLES
 from edgewater_server.supervisor import Supervisor
 
 from .kept_versions import SETTINGS
 from .programs import Programs
-from .watched_files import Version, WatchedFile, read_file, write_copies
+from .watched_files import Version, WatchedFile, parse_tables, read_file, write_copies
 
-__all__ = ["SettingsFile", "build_check_command", "parse_tables", "read_settings"]
+__all__ = ["SettingsFile", "build_check_command", "read_settings"]
 
 _RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",), "mapping": ("mappings",)}
 """The tables of a settings file that a running service reloads, by service."""
@@ -206,13 +204,6 @@ def read_settings(path: Path) -> Version:
 
 def build_check_command(path: Path, host: str) -> Sequence[str]:
     return (sys.executable, "-P", "-m", "edgewater_server.check.saved_settings", str(path), host)
-
-
-def parse_tables(path: Path, content: bytes | None) -> Mapping[str, Any]:
-    try:
-        return tomllib.loads(decode_edited_file(path, content or b""))
-    except (ValueError, RecursionError, EdgewaterError):
-        return {}  # The check reports the error, with its line.
 
 
 def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:

@@ -36,11 +36,11 @@ from .boot_plan import BootPlan, StandIn
 from .file_detection import detect_file_kinds
 from .kept_versions import SETTINGS, STAND_IN_FOLDER, KeptVersions
 from .last_run import LastRun
-from .settings_file import build_check_command, parse_tables, read_settings
+from .settings_file import build_check_command, read_settings
 from .up import UpCommand
 from .up_options import UpOptions, apply_project
 from .version_check import VersionCheck
-from .watched_files import SLOW_LOAD_S, Program, Version, read_program, write_copies
+from .watched_files import SLOW_LOAD_S, Program, Version, parse_tables, read_program, write_copies
 
 __all__ = ["run_unattended"]
 

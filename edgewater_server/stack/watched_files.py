@@ -8,13 +8,14 @@ from __future__ import annotations
 import codecs
 import os
 import time
+import tomllib
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from edgewater.errors import StopError
+from edgewater.errors import EdgewaterError, StopError
 from edgewater.limits import MIB
 from edgewater.scripts.includes import LocalModules, read_local_modules
 from edgewater.status.agent import AgentStatus, FunctionEntry
@@ -25,6 +26,7 @@ from edgewater.system.processes.own_command import edgewater_command
 from edgewater.system.shared_files.data_file_lists import read_data_file_list, write_data_file_list
 from edgewater.system.shared_files.last_good_files import SWITCHED_OFF, copy_path, modules_path, version_of
 from edgewater.system.shared_files.module_copies import encode_copies
+from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.supervisor import Supervisor
 
 __all__ = [
@@ -35,6 +37,7 @@ __all__ = [
     "Version",
     "WatchedFile",
     "list_functions",
+    "parse_tables",
     "read_file",
     "read_program",
     "write_copies",
@@ -152,6 +155,13 @@ def read_program(path: Path) -> Version:
     if path.suffix.lower() == ".sql":
         return Version({path: source})
     return Version({path: source}, {path: read_local_modules(path, source)})
+
+
+def parse_tables(path: Path, content: bytes | None) -> Mapping[str, Any]:
+    try:
+        return tomllib.loads(decode_edited_file(path, content or b""))
+    except (ValueError, RecursionError, EdgewaterError):
+        return {}  # The check reports the error, with its line.
 
 
 def list_functions(supervisor: Supervisor, agents: Sequence[str]) -> list[FunctionEntry]:

@@ -45,6 +45,7 @@ class MaintenancePolicy:
     memory_bytes: int = 256 * MIB
     retention_s: Mapping[str, int] = field(default_factory=dict)
     may_expire: Callable[[], bool] = lambda: True
+    has_valid_ages: Callable[[], bool] = lambda: True
     """Returns False while jobs are about to be registered, which may need the expired rows."""
 
 

@@ -85,6 +85,9 @@ class RetentionEnforcer:
         now_s = context.clock.monotonic_s()
         self._follow_clock()
         now_us = self._read_trusted_time()
+        if not context.policy.has_valid_ages():
+            self._recorded.clear()  # Another process may record other ages meanwhile.
+            return None
         self._record_ages()
         if not context.policy.may_expire():
             return None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -26,7 +26,17 @@ __all__ = ["UncommittedAccess"]
 class UncommittedAccess:
     """Reads and writes the uncommitted rows of a lake. With `polls`, an object store is not listed for every read."""
 
-    def __init__(self, storage: Storage, coordinator: Coordinator, clock: Clock, holder: str, *, polls: bool) -> None:
+    def __init__(
+        self,
+        storage: Storage,
+        coordinator: Coordinator,
+        clock: Clock,
+        holder: str,
+        *,
+        polls: bool,
+        guard: Callable[[LogState], str] | None = None,
+    ) -> None:
+        self._guard = guard
         self._storage = storage
         self._coordinator = coordinator
         self._clock = clock
@@ -51,7 +61,12 @@ class UncommittedAccess:
         names = self._storage.list(paths.HELD)
         return self.get_store().read(names) if names else []
 
-    def expose(self, appends: Mapping[str, pa.Table], links: Sequence[PositionUpdate]) -> bool:
+    def expose(
+        self,
+        appends: Mapping[str, pa.Table],
+        links: Sequence[PositionUpdate],
+        guard: Callable[[LogState], str] | None = None,
+    ) -> bool:
         """See `Commits.expose_uncommitted()`."""
         from lake.tables.staging import is_new_schema, validate_rows
         from lake.uncommitted.uncommitted_rows import UNCOMMITTED_BYTES_MAX
@@ -61,6 +76,10 @@ class UncommittedAccess:
             tables = set(log_state.published.versions) if log_state.published else set[str]()
             numbers = [chain.transaction if chain else 0 for chain in chains]
             return get_columns_by_table(log_state), tables, numbers, log_state.published_through
+
+        guard = guard or self._guard
+        if guard is not None and (objection := self._coordinator.read_state(guard)):
+            raise FencedError(objection)
 
         schemas, tables, numbers, published = self._coordinator.poll_state(read_state)
         if numbers != [link.origin_transaction for link in links]:

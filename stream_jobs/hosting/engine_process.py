@@ -54,6 +54,7 @@ class _HostedJob:
 
     def __init__(self, lake: Commits, probe: LakeProbe, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
         from lake.names.references import Kind, Reference
+        from stream_jobs.project.lake_digests import guard_job
 
         from .host import start_steps
         from .runner_socket import RemoteRunner
@@ -62,7 +63,7 @@ class _HostedJob:
         self.references = [Reference(step, Kind.STREAM_TABLE, name, job) for step, name in offer["inputs"]]
         self._runner = RemoteRunner(offer)
         self._group = StepGroup(settings, offer["job_id"], probe, GroupLake(lake))
-        self.steps = start_steps(lake, settings, self._runner, self._group)
+        self.steps = start_steps(guard_job(lake, offer.get("digest", "")), settings, self._runner, self._group)
         self.closer = threading.Thread(target=self._close, name="closing a job", daemon=True)
 
     def fields(self) -> StepsEntry:

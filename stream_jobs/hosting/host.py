@@ -11,7 +11,6 @@ from typing import Any
 from edgewater.status.jobs import StepsEntry
 from edgewater.system.clock import SystemClock
 from lake.commits import Commits
-from lake.compaction.retention_policy import parse_retention
 from lake.query.engine import QueryLimits
 from stream_jobs.engine.slow_tables import SLOW_S, SlowTables
 from stream_jobs.engine.sql_engine import SqlEngine, build_refresh_limits
@@ -28,6 +27,7 @@ from stream_jobs.worker.consuming.log_connection import connect_to_log
 from stream_jobs.worker.settings import WorkerSettings
 
 from .engine_thread import EngineThread
+from .job_retention import read_job_retention
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
 from .step_group import StepGroup
 from .table_watch import TableWatch
@@ -54,7 +54,7 @@ class SqlThreads:
     ) -> None:
         clock = SystemClock()
         limits = _get_limits(settings)
-        retention_s = parse_retention(settings.retention)
+        retention_s = read_job_retention(settings)
         slow = SlowTables(clock, min(SLOW_S, settings.refresh_timeout_s))
 
         def start(name: str, *, takes_slow: bool) -> EngineThread[SqlEngine]:
@@ -97,7 +97,7 @@ def start_steps(
 ) -> EngineThread[StepEngine]:
     """Start running the steps of `runner` on the slots that `group` assigns."""
     tracker = _track_watermark(lake, settings)
-    retention_s = parse_retention(settings.retention)
+    retention_s = read_job_retention(settings)
 
     def create() -> StepEngine:
         return StepEngine(

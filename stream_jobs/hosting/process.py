@@ -30,12 +30,14 @@ from lake.compaction.retention_policy import parse_retention
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.hosting.deletion_watch import DeletionWatch
 from stream_jobs.hosting.job_process import become_light_process
+from stream_jobs.hosting.job_retention import read_job_retention
 from stream_jobs.hosting.lake_check import check_job_lake
 from stream_jobs.hosting.shared_engine import SharedEngine
 from stream_jobs.hosting.status_files import can_share_engine, get_engine_name, merge_fields
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
 from stream_jobs.lake_exit import leave_lake
 from stream_jobs.lake_probe import LakeProbe
+from stream_jobs.project.digests import get_job_digest
 from stream_jobs.worker.consuming.event_loop import run_event_loop
 from stream_jobs.worker.consuming.log_connection import check_group, check_topics, connect_to_log
 from stream_jobs.worker.consuming.unowned_partitions import watch_unowned_partitions
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from stream_jobs.hosting.host import OwnEngine
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
+    from stream_jobs.project.lake_digests import ProjectWatch
     from stream_jobs.worker.consuming.faust_source import FaustSource, RecordSink
     from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
     from stream_jobs.worker.maintenance_thread import MaintenanceThread
@@ -103,14 +106,13 @@ def run_worker(
 
 def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) -> None:
     """Register a job that has no batch steps and run it. Its tables are derived from the lake, not from the log."""
-    from lake.commits import open_commits
     from lake.derived.catalog_listing import list_entries
     from lake.names.checker import check_names
     from stream_jobs.worker.positions.removed_steps import record_removed_steps
     from stream_jobs.worker.reporting.job_names import list_declared_tables, list_job_query_references, list_step_inputs
 
     check_job_lake(settings, job, StatusFile(settings.run_dir or None, settings.name))
-    with open_commits(settings.lake, create=may_create_lake(), polls=True) as lake:
+    with _open_lake(settings) as lake:
         job_id = _register(lake, settings, job, keeps_running=stays or job.reads_from_lake)
         record_removed_steps(lake, job_id, lambda: connect_to_log(settings), SystemClock().time_us())
         snapshot = lake.snapshot()
@@ -136,12 +138,21 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
         )
 
 
+def _open_lake(settings: WorkerSettings) -> Commits:
+    from lake.commits import open_commits
+    from stream_jobs.project.lake_digests import guard_job
+
+    return guard_job(open_commits(settings.lake, create=may_create_lake(), polls=True), get_job_digest())
+
+
 def _register(lake: Commits, settings: WorkerSettings, job: Job, *, keeps_running: bool = True) -> str:
     """Put the job in the catalog and return its id. Raise StopError if it is refused."""
     from stream_jobs.engine.registration import register_job
     from stream_jobs.jobs.queries import lint_queries
+    from stream_jobs.project.lake_digests import store_own_digests
 
-    job_id = register_job(lake, job, parse_retention(settings.retention), keeps_previous=keeps_running)
+    store_own_digests(lake)  # From now on, the other hosts of a cluster cannot write with the previous version.
+    job_id = register_job(lake, job, read_job_retention(settings), keeps_previous=keeps_running)
     for line, warning in lint_queries(job, lake.snapshot(held=False, merged=False).catalog):
         _log.warning("%s:%d: %s", settings.job, line, warning)
     return job_id
@@ -341,11 +352,11 @@ class _WorkerProcess:
         return not self._stop.is_set()
 
     def _build_components(self) -> tuple[WorkerService, FaustSource, _ErrorRecordingSink]:
-        from lake.commits import open_commits
         from lake.tables.staging import PositionUpdate
         from lake.user_transactions.guard import AppendGuard
         from stream_jobs.hosting.launcher import EngineLauncher
         from stream_jobs.hosting.stopped_jobs import StoppedJobWatch
+        from stream_jobs.project.lake_digests import ProjectWatch
         from stream_jobs.worker.consuming.faust_source import FaustSource
         from stream_jobs.worker.reporting.clock_step_watch import ClockStepWatch
         from stream_jobs.worker.reporting.job_names import JobNameWatch
@@ -354,9 +365,8 @@ class _WorkerProcess:
         from stream_jobs.worker.writing.lake_writer import LakeWriter
         from stream_jobs.worker.writing.threshold_watch import ThresholdWatch
 
-        settings = self._settings
-        job = self._job
-        commits = self._lake = open_commits(settings.lake, create=may_create_lake(), polls=True)
+        settings, job = self._settings, self._job
+        commits = self._lake = _open_lake(settings)
         commits.check_retention(self._retention_s)
         if not job.is_default:
             self._job_id = _register(commits, settings, job)
@@ -382,6 +392,7 @@ class _WorkerProcess:
 
         def report(fields: Mapping[str, Any]) -> None:
             fields = {**fields, **names.fields(), "job": job.name, "processes": job.processes}
+            fields["project"] = project.find_difference() if job.is_default else None
             fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
             fields["notices"] += service.writer.catch_up.list_notices(job.name) + stopped_jobs.notices
             if job.is_default:
@@ -395,7 +406,7 @@ class _WorkerProcess:
                 fields["retention_s"] = self._retention_s
             self._status.write(WorkerStatus(**fields | {"stalled": fields["stalled"] or _describe_stall()}))
 
-        views = ViewWatch(commits)
+        views, project = ViewWatch(commits), ProjectWatch(commits)
         clock_watch = ClockStepWatch(commits, settings.run_dir)
         maintenance = engine = None
         check_group(settings, self._job_id)
@@ -415,10 +426,10 @@ class _WorkerProcess:
         source.attach(sink)
 
         if settings.maintenance:
-            maintenance = self._start_maintenance(commits, group_lake, service.raise_alert)
+            maintenance = self._start_maintenance(commits, group_lake, project, service.raise_alert)
 
         if job.is_default:
-            for watch in (views, stopped_jobs, clock_watch):
+            for watch in (views, stopped_jobs, clock_watch, project):
                 watch.start()
                 self._closers.append(watch.close)
             launcher = EngineLauncher(settings, commits, lambda: source.slots)
@@ -436,7 +447,7 @@ class _WorkerProcess:
         return job
 
     def _start_maintenance(
-        self, commits: Commits, group_lake: GroupLake, raise_alert: Callable[[str], None]
+        self, commits: Commits, group_lake: GroupLake, project: ProjectWatch, raise_alert: Callable[[str], None]
     ) -> MaintenanceThread:
         from stream_jobs.worker.log_trimming import LogTrimmer
         from stream_jobs.worker.maintenance_thread import MaintenanceThread
@@ -457,20 +468,27 @@ class _WorkerProcess:
             list_job_names=lambda: {entry.job: entry.job_name for entry in commits.snapshot(held=False).catalog},
         )
         maintenance = MaintenanceThread(
-            lambda: self._create_maintenance(commits),
+            lambda: self._create_maintenance(commits, project),
             settings.maintenance_share,
             SystemClock(),
             raise_alert,
             settings.maintenance_bytes_per_s,
             trimmer if settings.trim_log else None,
-            may_trim=lambda: group_lake.is_admitted,  # The positions in another lake say nothing about this log.
+            # The positions in another lake say nothing about this log.
+            may_trim=lambda: group_lake.is_admitted and project.has_first_retention(),
         )
         maintenance.start()
         self._closers.append(maintenance.close)
         return maintenance
 
-    def _create_maintenance(self, commits: Commits) -> Maintenance:
+    def _create_maintenance(self, commits: Commits, project: ProjectWatch) -> Maintenance:
         from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
 
         verifies = commits.storage.options() is None or self._settings.verify_bucket
-        return Maintenance(commits, self._retention_s, self._stack_start.is_complete, verifies=verifies)
+        return Maintenance(
+            commits,
+            self._retention_s,
+            self._stack_start.is_complete,
+            verifies=verifies,
+            has_valid_ages=project.has_first_retention,
+        )

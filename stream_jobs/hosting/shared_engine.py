@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
+from stream_jobs.project.digests import get_job_digest
 
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
 
@@ -42,6 +43,8 @@ class SharedEngine:
 
         self._server = RunnerServer(LocalRunner(job, self._stopping.is_set))
         self._offer = {"runner": {**self._server.fields, "job_id": self._job_id, "inputs": inputs}}
+        if digest := get_job_digest():
+            self._offer["runner"]["digest"] = digest
 
     def fields(self) -> dict[str, Any]:
         """Return the fields for the job's status file."""

@@ -1,4 +1,4 @@
-"""Measure what an alarm service needs for its work: the lake, and a loop that ends its passes.
+"""Measure what an alarm service needs for its work: the lake, a loop that ends its passes, and the first host's rules.
 
 `stream_jobs/failover.py` has the rule by which a service that lacks one of them yields to a standby.
 
@@ -17,6 +17,7 @@ from edgewater.errors import RetryError
 from stream_jobs.failover import BROKEN_AFTER_S
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
+from stream_jobs.project.digests import ALARMS, GRANTS, measure_project_link
 
 __all__ = ["HUNG_AFTER_S", "LOOP_LINK", "AlarmLinks"]
 
@@ -81,6 +82,9 @@ class AlarmLinks:
 
     def measure_failures(self, *, has_partner: bool) -> dict[str, float]:
         """Return the failures for a `LinkWatchdog`."""
+        return self._measure_own_failures(has_partner=has_partner) | measure_project_link(ALARMS, GRANTS)
+
+    def _measure_own_failures(self, *, has_partner: bool) -> dict[str, float]:
         if failures := self.probe.measure_failures(has_partner=has_partner):
             self._unreachable_at_s = self._monotonic_s()
             return failures

@@ -1,14 +1,16 @@
-"""Time the failures of the links that a mapping service needs: its brokers, the log and its own main loop."""
+"""Time the failures of the links that a mapping service needs: its brokers, the log, its loop and the project."""
 
 from __future__ import annotations
 
 import time
 
+from stream_jobs.project.digests import ELECTED_MAPPINGS, PROJECT_LINK, measure_project_link
+
 __all__ = ["SERVICE_LINKS", "MappingLinks"]
 
 _LOG = "the log"
 _MAIN_LOOP = "the main loop"
-SERVICE_LINKS = (_LOG, _MAIN_LOOP)
+SERVICE_LINKS = (_LOG, _MAIN_LOOP, PROJECT_LINK)
 """The links that every mapping needs."""
 _LOOP_LATE_S = 2.0
 
@@ -37,4 +39,4 @@ class MappingLinks:
         failures = {link: now_s - since_s for link, since_s in self._failing_since_s.items()}
         if now_s - self._ticked_at_s > _LOOP_LATE_S:
             failures[_MAIN_LOOP] = now_s - self._ticked_at_s
-        return failures
+        return failures | measure_project_link(ELECTED_MAPPINGS)

@@ -28,6 +28,7 @@ from stream_jobs.mappings.placement import Placement, is_in_cluster, place_mappi
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.sources import MappingSources
+from stream_jobs.project.digests import PROJECT_LINK
 from stream_jobs.shared_status.stack_id import get_stack_id
 
 from .conflicts import describe_namesakes
@@ -257,7 +258,8 @@ class MappingOwnership:
             if role is Role.UNDECIDED and status.log == "connected" and not status.waiting_for:
                 status.waiting_for = f"the election of an owner for mapping {name}"
         if self._partners:
-            status.broken_links = self._watchdog.check().broken
+            # The worker reports a project that differs, as one problem for the host.
+            status.broken_links = tuple(link for link in self._watchdog.check().broken if link != PROJECT_LINK)
 
         status.notices = [*status.notices, *self._list_notices()]
 

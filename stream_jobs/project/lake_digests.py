@@ -1,0 +1,143 @@
+"""Store the first host's digests in the lake, and hold the other hosts to them.
+
+They are the state of a consumer position, which earlier releases ignore.
+
+Guarantees: the first host stores a job's digest before it registers that version. From that transaction on, the lake
+rejects every commit of a further host's other version, even if that host has not noticed the edit yet.
+
+Limits: a further host makes one request every FETCH_INTERVAL_S. The first host makes none until its project changes.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from edgewater.errors import FencedError
+from edgewater.status.jobs import ProjectDifference
+from edgewater.status.periodic import PeriodicCheck
+from lake.commits import Commits
+from lake.snapshots.progress import ProgressStore
+from lake.transaction_log.log_state import LogState, PositionState
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, get_host_name
+
+from .digests import (
+    FIRST_FILE,
+    OWN_FILE,
+    RETENTION,
+    ProjectDigests,
+    decode_digests,
+    describe_difference,
+    get_digests_folder,
+    has_other_hosts,
+    is_further_host,
+    read_digests,
+    write_digests,
+)
+
+__all__ = ["ProjectWatch", "guard_job", "store_own_digests"]
+
+_log = logging.getLogger("edgewater.worker")
+
+DIGESTS_POSITION = "edgewater_project/digests"
+FETCH_INTERVAL_S = 5.0
+_STORE_INTERVAL_S = 1.0
+
+
+class _StoredDigests:
+    """Reads the digests from a state of the lake. Large ones are a file, which is read once."""
+
+    def __init__(self, lake: Commits) -> None:
+        self._storage = lake.storage
+        self._latest: tuple[int, ProjectDigests | None] = 0, None
+
+    def read(self, positions: Mapping[tuple[str, int], PositionState]) -> ProjectDigests | None:
+        store = ProgressStore(self._storage, positions)
+        transaction, digests = self._latest
+        if transaction != store.get_transaction(DIGESTS_POSITION):
+            digests = decode_digests(store.read_state(DIGESTS_POSITION))
+            self._latest = store.get_transaction(DIGESTS_POSITION), digests
+        return digests
+
+
+def _read_digests_to_store() -> ProjectDigests | None:
+    directory = os.environ.get(DIRECTORY_VARIABLE)
+    if not directory or is_further_host() or not has_other_hosts(Path(directory)):
+        return None
+    return read_digests(get_digests_folder() / OWN_FILE)
+
+
+def store_own_digests(lake: Commits) -> None:
+    """On the first host of a cluster, store its digests unless the lake has them. Raise RetryError on failure."""
+    while _read_digests_to_store() is not None:
+        lake.catch_up()
+        store = ProgressStore(lake.storage, lake.list_positions())
+        # The file is read after the position, so that older digests cannot replace those of another process.
+        own = _read_digests_to_store()
+        if own is None or own == decode_digests(store.read_state(DIGESTS_POSITION)):
+            return
+        try:
+            lake.write({}, [store.update_state(DIGESTS_POSITION, 0, own.encode())])
+        except FencedError:
+            continue
+        return
+
+
+def guard_job(lake: Commits, digest: str) -> Commits:
+    """Return a handle that writes only while the first host runs the job with `digest`. For "", return `lake`."""
+    if not digest:
+        return lake
+    stored = _StoredDigests(lake)
+
+    def find_objection(log_state: LogState) -> str:
+        first = stored.read(log_state.chains)
+        return (
+            "" if first is not None and first.has_job(digest) else "the first host does not run this version of the job"
+        )
+
+    return lake.with_guard(find_objection)
+
+
+class ProjectWatch(PeriodicCheck):
+    """The default worker's thread that stores the digests on the first host, and fetches them on the others."""
+
+    def __init__(self, lake: Commits) -> None:
+        self._lake = lake
+        self._stored = _StoredDigests(lake)
+        self._is_further = is_further_host()
+        self._written: ProjectDigests | None = None
+        interval_s = FETCH_INTERVAL_S if self._is_further else _STORE_INTERVAL_S
+        super().__init__("share the digests of the project", interval_s, _log, delay_s=interval_s)
+
+    def start(self) -> None:
+        if os.environ.get(DIRECTORY_VARIABLE):  # Otherwise there can be no cluster.
+            self.check()  # `up` starts the jobs as soon as the worker is ready.
+            super().start()
+
+    def _check_once(self) -> None:
+        if self._is_further:
+            self._lake.catch_up()
+            first = self._stored.read(self._lake.list_positions())
+            if first is not None and first != self._written:
+                write_digests(get_digests_folder() / FIRST_FILE, first)
+                self._written = first
+        elif (own := _read_digests_to_store()) is not None and own != self._stored.read(self._lake.list_positions()):
+            store_own_digests(self._lake)
+
+    def find_difference(self) -> ProjectDifference | None:
+        """Return the entry for the status. This does not wait for the lake."""
+        own = read_digests(get_digests_folder() / OWN_FILE) if self._is_further else None
+        return None if own is None else describe_difference(get_host_name(), own, self._written)
+
+    def has_first_retention(self) -> bool:
+        """Return True if this host may record ages and delete old rows or records."""
+        if not self._is_further:
+            return True
+
+        own = read_digests(get_digests_folder() / OWN_FILE)
+        first = self._stored.read(self._lake.list_positions())
+        if own is None or first is None or first.is_retention_paused:
+            return False
+        return own.agrees_on(first, RETENTION)
