@@ -9,11 +9,13 @@ __all__ = [
     "CONSOLE_SERVICE",
     "CONTROLLER_SERVICE",
     "GATEWAY_SERVICE",
+    "HOST_PREFIX",
     "LOCAL_USER",
     "LOG_SERVICE",
     "MQTT_SERVICE",
     "USER_PREFIX",
     "VERIFIED_BY_DEVICES",
+    "is_host",
     "is_user",
 ]
 
@@ -46,6 +48,12 @@ AUTHORITY_PREFIX = "Edgewater authority "
 USER_PREFIX = "user:"
 LOCAL_USER = "user:local"
 """The user of commands on the server itself. No token is issued for this name."""
+HOST_PREFIX = "host:"
+
+
+def is_host(name: str) -> bool:
+    """Return True for the name of a cluster's further host, whose own certificate is valid only at the CA."""
+    return name.startswith(HOST_PREFIX)
 
 
 def is_user(name: str) -> bool:

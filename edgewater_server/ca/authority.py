@@ -18,7 +18,6 @@ Limits: there are at most TOKENS_MAX tokens. A holder gets at most one new certi
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import secrets
@@ -30,7 +29,7 @@ from pathlib import Path
 from edgewater.errors import LimitError, RejectError, StopError
 from edgewater.protocol.fixed_phrases import format_name_taken
 from edgewater.system.clock import format_utc_minute
-from edgewater.tls.certificate_names import LOCAL_USER, VERIFIED_BY_DEVICES, is_user
+from edgewater.tls.certificate_names import HOST_PREFIX, LOCAL_USER, VERIFIED_BY_DEVICES, is_host, is_user
 from edgewater.tls.enrollment_messages import (
     SECRET_BYTES,
     CertificateGrant,
@@ -50,8 +49,8 @@ from .rotation import (
     next_step,
 )
 from .sensor_passwords import PASSWORDS, read_sensors
-from .settings import TOKEN_LIFE_MAX_S
-from .subject_names import HOSTS_MAX, check_host, check_subject_name, is_device
+from .subject_names import HOSTS_MAX, check_host, check_host_name, check_subject_name, is_device
+from .tokens import ANY_DEVICE, CLOCK_TOLERANCE_S, TokenRecord, check_token_date, get_latest_token_end, hash_secret
 from .x509 import (
     CertificateSigner,
     PresentedCertificate,
@@ -68,11 +67,8 @@ AUTHORITY_LIFE_S = 10 * 365 * 24 * 3600
 EXPIRY_ALERT_S = 365 * 24 * 3600
 """A rotation waits for every device, and a seasonal one may be off for most of a year."""
 TOKENS_MAX = 100_000
-ANY_DEVICE = "*"
-"""The name of a token that any device can use. Each device supplies its own name."""
 _EARLIEST_CREATION_S = 1_767_225_600
 """The start of 2026. A CA that is created while the clock is unset lasts as if it had been created then."""
-_CLOCK_TOLERANCE_S = 2 * 24 * 3600
 _CONTACT_SAVE_INTERVAL_S = 3600
 
 log = logging.getLogger("edgewater.ca")
@@ -176,7 +172,11 @@ class CertificateAuthority:
 
         Raise RejectError if the name or a host is invalid.
         """
-        if name != ANY_DEVICE:
+        if is_host(name):
+            check_host_name(name)
+            if not hosts:
+                raise RejectError(f"{name} needs an address: edgewater enroll {name} --host ADDRESS")
+        elif name != ANY_DEVICE:
             check_subject_name(name)
         if name == LOCAL_USER:
             raise RejectError(f"{LOCAL_USER} is reserved for the commands on the server itself; choose another name")
@@ -192,7 +192,7 @@ class CertificateAuthority:
             number, pem = self.store.execute("SELECT number, certificate FROM authorities ORDER BY number LIMIT 1")[0]
             self.store.execute(
                 "INSERT INTO tokens (digest, name, hosts, authority, until_s) VALUES (?, ?, ?, ?, ?)",
-                _hash_secret(secret),
+                hash_secret(secret),
                 name,
                 json.dumps(hosts),
                 number,
@@ -202,13 +202,13 @@ class CertificateAuthority:
 
     def has_token(self, secret: bytes) -> bool:
         """Return True if a token with this secret exists, whether it has been used or not."""
-        return bool(self.store.execute("SELECT 1 FROM tokens WHERE digest = ?", _hash_secret(secret)))
+        return bool(self.store.execute("SELECT 1 FROM tokens WHERE digest = ?", hash_secret(secret)))
 
     def check_token(self, secret: bytes, now_s: int) -> None:
         """Raise RejectError if the token with this secret has expired. This does not use it up."""
-        rows = self.store.execute("SELECT name, until_s FROM tokens WHERE digest = ?", _hash_secret(secret))
+        rows = self.store.execute("SELECT name, until_s FROM tokens WHERE digest = ?", hash_secret(secret))
         for name, until_s in rows:
-            _check_token_date(name, until_s, now_s)
+            check_token_date(name, until_s, now_s)
 
     def enroll(self, secret: bytes, request: str, now_s: int, device: str = "") -> CertificateGrant:
         """Issue a certificate for the key in the signing `request`. Raise RejectError if the token is not usable.
@@ -216,28 +216,38 @@ class CertificateAuthority:
         The certificate is for the token's name, or for `device` if the token is for any device.
         """
         with self.store.transaction():
-            rows = self.store.execute(
-                "SELECT name, hosts, until_s, key, serial FROM tokens WHERE digest = ?", _hash_secret(secret)
-            )
-            if not rows:
-                raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
-            name, hosts, until_s, used_by, serial = rows[0]
-            _check_token_date(name, until_s, now_s)
+            token = self.read_token(secret, now_s)
+            if is_host(token.name):
+                raise RejectError(f"this token is for {token.name}; give it to `edgewater up --join` on that host")
 
             key = extract_request_key(request)
-            if name == ANY_DEVICE:
+            if token.name == ANY_DEVICE:
                 return self.build_response(self.store.pem(self._enroll_self_named_device(device, key, now_s)))
-            if used_by is None:
-                if self.store.execute("SELECT 1 FROM certificates WHERE key = ? AND revoked_s NOT NULL", key):
-                    raise RejectError(f"the key was revoked; remove its folder, so that {name} generates a new one")
-                serial = self._issue(name, json.loads(hosts), key, now_s)
-                self.store.execute(
-                    "UPDATE tokens SET key = ?, serial = ? WHERE digest = ?", key, serial, _hash_secret(secret)
-                )
-                log.info("%s is enrolled", name)
-            elif used_by != key:
-                raise RejectError(f"this token was used already; make another one with `edgewater enroll {name}`")
-            return self.build_response(self.store.pem(serial))
+            return self.build_response(self.redeem_token(token, token.hosts, key, now_s))
+
+    def read_token(self, secret: bytes, now_s: int) -> TokenRecord:
+        """Return the token with this secret. Raise RejectError if it is unknown or has expired."""
+        digest = hash_secret(secret)
+        rows = self.store.execute("SELECT name, hosts, until_s, key, serial FROM tokens WHERE digest = ?", digest)
+        if not rows:
+            raise RejectError("this token is not known here; make one with `edgewater enroll NAME`")
+        name, hosts, until_s, used_by, serial = rows[0]
+        check_token_date(name, until_s, now_s)
+        return TokenRecord(digest, name, json.loads(hosts), used_by, serial)
+
+    def redeem_token(self, token: TokenRecord, hosts: Sequence[str], key: bytes, now_s: int, host: str = "") -> str:
+        """Use up a one-time token within a transaction, and return its certificate. The same key may ask again."""
+        if token.used_by is not None:
+            if token.used_by != key:
+                raise RejectError(f"this token was used already; make another one with `edgewater enroll {token.name}`")
+            return self.store.pem(token.serial)
+
+        if self.store.is_key_revoked(key):
+            raise RejectError(f"the key was revoked; remove its folder, so that {token.name} generates a new one")
+        serial = self.issue_serial(token.name, hosts, key, now_s, host)
+        self.store.execute("UPDATE tokens SET key = ?, serial = ? WHERE digest = ?", key, serial, token.digest)
+        log.info("%s is enrolled", token.name)
+        return self.store.pem(serial)
 
     def _enroll_self_named_device(self, device: str, key: bytes, now_s: int) -> str:
         """Issue a certificate to a device that supplied its own name, and return the serial number."""
@@ -255,7 +265,7 @@ class CertificateAuthority:
                 "use the line that `edgewater enroll` prints there"
             )
         log.info("%s joins", device)
-        return self._issue(device, (), key, now_s)
+        return self.issue_serial(device, (), key, now_s)
 
     def has_certificate(self, name: str, now_s: int) -> bool:
         """Return True if `name` has a certificate that is in use, or an expired one with which it may come back."""
@@ -267,9 +277,10 @@ class CertificateAuthority:
 
     def issue(self, name: str, hosts: Sequence[str], key: bytes, now_s: int) -> CertificateGrant:
         """Issue a certificate for a public key (DER) without a token, for callers with direct access to the CA."""
-        return self.build_response(self.store.pem(self._issue(name, hosts, key, now_s)))
+        return self.build_response(self.store.pem(self.issue_serial(name, hosts, key, now_s)))
 
-    def _issue(self, name: str, hosts: Sequence[str], key: bytes, now_s: int) -> str:
+    def issue_serial(self, name: str, hosts: Sequence[str], key: bytes, now_s: int, host: str = "") -> str:
+        """Issue and store a certificate, and return its serial number. `host` is the further host that has the key."""
         number = int(self.store.setting("signing"))
         previous = self.store.newest_certificate(name, key)
         previous_until_s = previous.until_s if previous else 0
@@ -285,12 +296,13 @@ class CertificateAuthority:
         certificate = CertificateRecord(
             name, issued.serial, number, self.trusted[-1], issued.from_s, issued.until_s, None, False
         )
-        self.store.add_certificate(certificate, key, issued.pem)
+        self.store.add_certificate(certificate, key, issued.pem, host)
         return issued.serial
 
     def build_response(self, certificate: str = "") -> CertificateGrant:
-        """Return a response with `certificate`, the CA certificates and the revocation lists."""
-        return CertificateGrant(certificate, self.authorities, self.revoked)
+        """Return a response with `certificate`, the CA certificates, the revocation lists and the standby brokers."""
+        brokers = tuple(host.broker for host in self.store.hosts())
+        return CertificateGrant(certificate, self.authorities, self.revoked, standby_brokers=brokers)
 
     # Renewal
 
@@ -308,11 +320,11 @@ class CertificateAuthority:
                 self.store.execute(
                     "UPDATE certificates SET learned = ? WHERE serial = ?", self.trusted[-1], presented.serial
                 )
-            if not self._needs_successor(certificate, now_s):
+            if not self.needs_successor(certificate, now_s):
                 return self.build_response()
             return self._grant_successor(presented, now_s)
 
-    def _needs_successor(self, certificate: CertificateRecord, now_s: int) -> bool:
+    def needs_successor(self, certificate: CertificateRecord, now_s: int) -> bool:
         if certificate.name in VERIFIED_BY_DEVICES and not is_valid_from_1970(self.store.pem(certificate.serial)):
             return True  # An earlier release issued it, and it locks out devices whose clocks are behind.
         return is_renewal_due(certificate, self.store.setting("signing"), now_s)
@@ -335,8 +347,8 @@ class CertificateAuthority:
         assert newest is not None, "the presented certificate is stored"
 
         serial = newest.serial
-        if self._needs_successor(newest, now_s) and not self.describe_expiry(now_s):
-            serial = self._issue(presented.name, presented.hosts, presented.key, now_s)
+        if self.needs_successor(newest, now_s) and not self.describe_expiry(now_s):
+            serial = self.issue_serial(presented.name, presented.hosts, presented.key, now_s)
         return self.build_response(self.store.pem(serial))
 
     def _record_presented_certificate(self, presented: PresentedCertificate) -> CertificateRecord:
@@ -382,14 +394,17 @@ class CertificateAuthority:
 
         Tokens that are valid for any device are revoked too, because the device still knows the token it enrolled with.
         So are expired certificates, because a device can renew them, and because the clock may be ahead.
+        A host is removed from the cluster, and loses the certificates of its services too.
 
         Raises:
             RejectError: `name` has no certificate or token, unless `missing_ok` is set.
         """
         with self.store.transaction():
-            serials = [
-                certificate.serial for certificate in self.store.certificates(name) if certificate.revoked_s is None
-            ]
+            certificates = self.store.certificates(name)
+            if is_host(name):
+                certificates += self.store.host_certificates(name.removeprefix(HOST_PREFIX))
+                self.store.execute("DELETE FROM hosts WHERE name = ?", name.removeprefix(HOST_PREFIX))
+            serials = {certificate.serial for certificate in certificates if certificate.revoked_s is None}
             tokens = self.store.execute("DELETE FROM tokens WHERE name = ? RETURNING name", name)
             if not serials and not tokens:
                 if missing_ok:
@@ -397,7 +412,7 @@ class CertificateAuthority:
                 raise RejectError(f"{name} has no certificate and no token; `edgewater ca list` shows all names")
             for serial in serials:
                 self.store.execute("UPDATE certificates SET revoked_s = ? WHERE serial = ?", now_s, serial)
-            if serials:
+            if serials and not is_host(name):
                 self.store.execute("DELETE FROM tokens WHERE name = ?", ANY_DEVICE)
             self.update_revocation_lists(now_s)
         return len(serials)
@@ -437,7 +452,7 @@ class CertificateAuthority:
     def _check_no_lockout(self, step: RotationStep, now_s: int) -> None:
         trusted = self.trusted
         # To a clock that is ahead, everything has expired and nobody would be locked out.
-        confirmed_s = min(now_s, self._contact_s + _CLOCK_TOLERANCE_S)
+        confirmed_s = min(now_s, self._contact_s + CLOCK_TOLERANCE_S)
         in_use = certificates_in_use(self.store.certificates(), confirmed_s) + self.store.absent_devices(confirmed_s)
         blocking = names_blocking_step(step, trusted, in_use)
         reasons = {
@@ -451,7 +466,7 @@ class CertificateAuthority:
                 "SELECT name FROM tokens WHERE authority = ? AND until_s > ? AND until_s <= ? AND key IS NULL",
                 trusted[0],
                 confirmed_s,
-                _get_latest_token_end(max(now_s, self._contact_s)),
+                get_latest_token_end(max(now_s, self._contact_s)),
             )
             blocking = sorted({name for (name,) in tokens})
             reasons[RotationStep.DROP] = "these have tokens that name the old CA; wait until they are used or expire"
@@ -473,22 +488,6 @@ class CertificateAuthority:
         )
 
 
-def _check_token_date(name: str, until_s: int, now_s: int) -> None:
-    command = "`edgewater enroll`" if name == ANY_DEVICE else f"`edgewater enroll {name}`"
-    if now_s >= until_s:
-        raise RejectError(f"this token expired on {format_utc_minute(until_s)}; make one with {command}")
-    if until_s > _get_latest_token_end(now_s):
-        raise RejectError(
-            f"this token was made at a later date than the CA's clock shows, {format_utc_minute(now_s)}; "
-            f"if that is right, make one with {command}"
-        )
-
-
-def _get_latest_token_end(now_s: int) -> int:
-    """Return the latest end of a usable token. One that was made while the clock was ahead must not work for years."""
-    return now_s + TOKEN_LIFE_MAX_S + _CLOCK_TOLERANCE_S
-
-
 def _add_authority(store: CaDatabase, now_s: int) -> int:
     key, issued = generate_ca(max(now_s, _EARLIEST_CREATION_S), AUTHORITY_LIFE_S)
     ((number,),) = store.execute(
@@ -498,11 +497,6 @@ def _add_authority(store: CaDatabase, now_s: int) -> int:
         issued.until_s,
     )
     return int(number)
-
-
-def _hash_secret(secret: bytes) -> bytes:
-    # The secret has 160 random bits, so a slow hash would add no protection.
-    return hashlib.sha256(secret).digest()
 
 
 def validate_hosts(hosts: Sequence[str]) -> list[str]:

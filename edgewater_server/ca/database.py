@@ -1,4 +1,4 @@
-"""Store a CA's keys, certificates, tokens and managed folders in one SQLite file.
+"""Store a CA's keys, certificates, tokens, hosts and managed folders in one SQLite file.
 
 Guarantees: each change is one synced transaction (`with store.transaction()`), so a certificate is recorded before it
 is handed out. The commands and the server can use the file at the same time.
@@ -10,6 +10,7 @@ another process.
 
 from __future__ import annotations
 
+import json
 import os
 import sqlite3
 import threading
@@ -17,14 +18,15 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.errors import StopError
+from edgewater.system.network.listen_addresses import format_host_port
 
 from .rotation import CertificateRecord
 from .settings import TOKEN_LIFE_MAX_S
 
-__all__ = ["DATABASE", "CaDatabase", "describe_empty_database", "read_machine_names"]
+__all__ = ["DATABASE", "CaDatabase", "HostRecord", "describe_empty_database", "read_machine_names"]
 
 DATABASE = "authority.sqlite"
 BUSY_TIMEOUT_S = 10.0
@@ -48,6 +50,23 @@ _CERTIFICATE_COLUMNS = "name, serial, authority, learned, from_s, until_s, revok
 _IS_DEVICE = "instr(name, ':') = 0"
 _NEWEST_KEY = "SELECT key FROM certificates AS other WHERE other.name = {} GROUP BY key ORDER BY min(id) DESC LIMIT 1"
 """Keys are ordered by their first certificate, so that a replaced machine does not become the newest by renewing."""
+_MACHINE_NAMES = f"""SELECT name FROM certificates WHERE {_IS_DEVICE} AND revoked_s IS NULL
+    UNION SELECT value FROM settings WHERE name = 'own_device' AND value != ''"""  # noqa: S608 - a constant
+
+
+class HostRecord(NamedTuple):
+    """A further host of a cluster. `fetched` is the digest of the CA's files that it has confirmed last."""
+
+    name: str
+    addresses: list[str]
+    port: int
+    key: bytes
+    joined_s: int
+    fetched: str
+
+    @property
+    def broker(self) -> str:
+        return format_host_port(self.addresses[0], self.port)
 
 
 def read_machine_names(path: Path) -> frozenset[str]:
@@ -55,10 +74,8 @@ def read_machine_names(path: Path) -> frozenset[str]:
 
     Raise sqlite3.Error on failure. The broker's event loop calls this, so it does not wait for a writer.
     """
-    sql = f"""SELECT name FROM certificates WHERE {_IS_DEVICE} AND revoked_s IS NULL
-        UNION SELECT value FROM settings WHERE name = 'own_device' AND value != ''"""  # noqa: S608 - a constant
     with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=0)) as connection:
-        return frozenset(name for (name,) in connection.execute(sql))
+        return frozenset(name for (name,) in connection.execute(_MACHINE_NAMES))
 
 
 def describe_empty_database(path: Path) -> str:
@@ -100,11 +117,24 @@ class CaDatabase:
             if not path.stat().st_size:
                 raise StopError(describe_empty_database(path))
             raise StopError(f"{path} has version {version}, this release knows {_VERSION}; upgrade Edgewater")
-        if not self._has_readmission_columns():
+        if not self._has_column("outlasts_expiry"):
             self._add_readmission_columns()
+        if not self._has_column("host"):
+            self._add_hosts()
 
-    def _has_readmission_columns(self) -> bool:
-        return bool(self.execute("SELECT 1 FROM pragma_table_info('certificates') WHERE name = 'outlasts_expiry'"))
+    def _has_column(self, name: str) -> bool:
+        return bool(self.execute("SELECT 1 FROM pragma_table_info('certificates') WHERE name = ?", name))
+
+    def _add_hosts(self) -> None:
+        """Add the further hosts, and the host of each certificate. Earlier releases ignore both."""
+        with self.transaction():
+            if self._has_column("host"):
+                return  # Another process was faster.
+            self.execute("ALTER TABLE certificates ADD COLUMN host TEXT DEFAULT ''")
+            self.execute(
+                "CREATE TABLE IF NOT EXISTS hosts "
+                "(name TEXT PRIMARY KEY, addresses TEXT, port INTEGER, key BLOB, joined_s INTEGER, fetched TEXT)"
+            )
 
     def _add_readmission_columns(self) -> None:
         """Add two columns that earlier releases ignore, so the version stays.
@@ -113,7 +143,7 @@ class CaDatabase:
         `archived` is set if it has certainly expired, so that revocation lists can leave it out.
         """
         with self.transaction():
-            if self._has_readmission_columns():
+            if self._has_column("outlasts_expiry"):
                 return  # Another process was faster.
             self.execute("ALTER TABLE certificates ADD COLUMN outlasts_expiry INTEGER DEFAULT 0")
             self.execute("ALTER TABLE certificates ADD COLUMN archived INTEGER DEFAULT 0")
@@ -157,7 +187,25 @@ class CaDatabase:
             if self.setting(name) != value:  # Each start sets the same values, also on a full disk.
                 self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?)", name, value)
 
+    # Hosts
+
+    def hosts(self) -> list[HostRecord]:
+        """Return the further hosts in the order in which they joined."""
+        rows = self.execute("SELECT name, addresses, port, key, joined_s, fetched FROM hosts ORDER BY rowid")
+        return [HostRecord(name, json.loads(addresses), *rest) for name, addresses, *rest in rows]
+
+    def host_certificates(self, host: str) -> list[CertificateRecord]:
+        """Return the certificates for the keys of a further host, also those that an earlier release has renewed."""
+        return self._select_certificates("(name, key) IN (SELECT name, key FROM certificates WHERE host = ?)", host)
+
     # Certificates
+
+    def machine_names(self) -> list[str]:
+        """Return the same names as `read_machine_names`."""
+        return [name for (name,) in self.execute(_MACHINE_NAMES)]
+
+    def is_key_revoked(self, key: bytes) -> bool:
+        return bool(self.execute("SELECT 1 FROM certificates WHERE key = ? AND revoked_s NOT NULL", key))
 
     def certificates(self, name: str | None = None) -> list[CertificateRecord]:
         """Return all certificates, or those of `name`, oldest first."""
@@ -207,10 +255,14 @@ class CaDatabase:
         rows = self.execute(f"SELECT {_CERTIFICATE_COLUMNS} FROM certificates WHERE {where} ORDER BY id", *values)  # noqa: S608 - constants
         return [CertificateRecord(*row) for row in rows]
 
-    def add_certificate(self, certificate: CertificateRecord, key: bytes, pem: str) -> None:
+    def add_certificate(self, certificate: CertificateRecord, key: bytes, pem: str, host: str = "") -> None:
+        """Store a certificate of the further host `host`. A renewed one belongs to the host of its predecessors."""
+        sql = "SELECT max(host) FROM certificates WHERE name = ? AND key = ?"
+        host = host or self.execute(sql, certificate.name, key)[0][0] or ""
         self.execute(
-            "INSERT INTO certificates (name, serial, authority, learned, from_s, until_s, key, pem, outlasts_expiry) "
-            "VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1)",
+            "INSERT INTO certificates "
+            "(name, serial, authority, learned, from_s, until_s, key, pem, host, outlasts_expiry) "
+            "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 1)",
             certificate.name,
             certificate.serial,
             certificate.authority,
@@ -219,6 +271,7 @@ class CaDatabase:
             certificate.until_s,
             key,
             pem,
+            host,
         )
 
     def mark_older_replaced(self, serial: str, name: str, key: bytes | None) -> None:

@@ -1,6 +1,7 @@
 """Serve the CA over HTTPS to clients that have a token or a certificate, using only the standard library.
 
-The messages are defined in `edgewater/tls/enrollment_messages.py`. An anonymous client's signing request is parsed only
+The messages are defined in `edgewater/tls/enrollment_messages.py` and `host_messages.py`.
+An anonymous client's signing request is parsed only
 after its token has been verified. A client certificate is requested during the TLS handshake and verified by OpenSSL.
 
 Guarantees: a response is sent only after it has been committed, and a request whose response was lost can be repeated.
@@ -21,9 +22,12 @@ import ssl
 import sys
 import threading
 import time
+from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from typing import Any, TypeVar
+
+import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.system.wall_clock.system_clock import LinuxClocks, is_time_sure
@@ -42,6 +46,8 @@ from edgewater.tls.enrollment_messages import (
 from .authority import CertificateAuthority
 from .bootstrap import DIGEST_HEADER
 from .bundle_cache import BUNDLES, BundleCache, BundleRequest
+from .host_messages import JOIN_PATH, SYNC_PATH, HostRetiredError, JoinGrant, JoinRequest, SyncRequest, SyncResponse
+from .host_service import join_host, sync_host
 from .install_line import BOOTSTRAP_PATH, read_bootstrap
 from .rate_limit import FailureRateLimiter
 from .readmission import readmit
@@ -52,7 +58,7 @@ __all__ = ["CaServer"]
 
 _HEADER_BYTES_MAX = 16 * 1024
 _BUNDLE_TIMEOUT_S = 300.0
-_TokenRequest = TypeVar("_TokenRequest", EnrollRequest, BundleRequest)
+_TokenRequest = TypeVar("_TokenRequest", EnrollRequest, BundleRequest, JoinRequest)
 
 log = logging.getLogger("edgewater.ca")
 
@@ -169,7 +175,14 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         """Handle an enrollment or renewal request."""
-        actions = {"/enrol": self._enroll, "/renew": self._renew, "/redate": self._redate, "/readmit": self._readmit}
+        actions: dict[str, Callable[[bytes], msgspec.Struct]] = {
+            "/enrol": self._enroll,
+            "/renew": self._renew,
+            "/redate": self._redate,
+            "/readmit": self._readmit,
+            JOIN_PATH: self._join_host,
+            SYNC_PATH: self._sync_host,
+        }
         if self.path not in actions and self.path != "/bundle":
             self.send_error(HTTPStatus.NOT_FOUND)
             return
@@ -183,6 +196,8 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
                 self._send_bundle(body)
             else:
                 self._respond(HTTPStatus.OK, actions[self.path](body))
+        except HostRetiredError as error:
+            self.send_error(HTTPStatus.GONE, str(error))
         except RejectError as error:
             self.send_error(HTTPStatus.FORBIDDEN, str(error))
         except OSError:
@@ -244,6 +259,15 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
             log.warning("the time of the last renewal request cannot be stored: %s", error)
         return granted
 
+    def _join_host(self, body: bytes) -> JoinGrant:
+        return join_host(self.server.authority, self._authenticate(body, JoinRequest), int(time.time()))
+
+    def _sync_host(self, body: bytes) -> SyncResponse:
+        certificate = self.connection.getpeercert(binary_form=True)
+        if certificate is None:
+            raise RejectError("present the certificate of a host")
+        return sync_host(self.server.authority, certificate, decode(body, SyncRequest), int(time.time()))
+
     def _redate(self, body: bytes) -> CertificateGrant:
         message = decode(body, RedateRequest)
         return self.server.authority.redate(message.name, message.certificate, int(time.time()))
@@ -255,7 +279,7 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
         """Send the error as a JSON message instead of an HTML page."""
         self._respond(code, CertificateRefusal(message or explain or HTTPStatus(code).phrase))
 
-    def _respond(self, status: int, message: CertificateGrant | CertificateRefusal) -> None:
+    def _respond(self, status: int, message: msgspec.Struct) -> None:
         self._send(status, encode(message), "application/json")
 
     def _send(self, status: int, data: bytes, content_type: str, *, digest: str = "") -> None:

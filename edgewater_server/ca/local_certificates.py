@@ -74,8 +74,7 @@ class CertificateFolders:
             replace_file(folder / file, text)
 
     def _has_revoked_key(self, folder: Path) -> bool:
-        key = derive_public_key((folder / KEY).read_text("utf-8"))
-        return bool(self._store.execute("SELECT 1 FROM certificates WHERE key = ? AND revoked_s NOT NULL", key))
+        return self._store.is_key_revoked(derive_public_key((folder / KEY).read_text("utf-8")))
 
     def needs_certificate(self, name: str, hosts: Sequence[str], folder: Path) -> bool:
         """Return True unless `folder` has a certificate for `hosts` that has not been revoked."""

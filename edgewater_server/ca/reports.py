@@ -6,8 +6,10 @@ from typing import Any
 
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.tables import align_columns
+from edgewater.tls.certificate_names import is_host
 
 from .authority import ANY_DEVICE, CertificateAuthority
+from .host_list import list_hosts
 from .rotation import RotationStep, next_step
 from .sensor_passwords import PASSWORDS, read_sensors
 
@@ -24,12 +26,13 @@ _EXPIRY_WARNING_S = 90 * 24 * 3600
 
 
 def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
-    """Return the CAs, active and expired certificates, password users and unused tokens, with Unix times."""
+    """Return the CAs, active and expired certificates, password users, hosts and unused tokens, with Unix times."""
     signing = authority.store.setting("signing")
     trusted = authority.trusted
     active = authority.active_certificates(now_s)
     active_names = {certificate.name for certificate in active}
     absent = {certificate.name: certificate for certificate in authority.store.absent_devices(now_s)}
+    hosts = dict(authority.store.execute("SELECT serial, host FROM certificates WHERE host != ''"))
     return {
         "authorities": [
             {"number": number, "until": until_s, "issues": number == signing}
@@ -42,6 +45,7 @@ def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
                 "until": certificate.until_s,
                 "authority": certificate.authority,
                 "knows_authority": certificate.learned,
+                **({"host": hosts[certificate.serial]} if certificate.serial in hosts else {}),
             }
             for certificate in active
         ],
@@ -50,6 +54,10 @@ def describe_ca(authority: CertificateAuthority, now_s: int) -> dict[str, Any]:
             for name in sorted(absent.keys() - active_names)
         ],
         "passwords": sorted(read_sensors(authority.directory / PASSWORDS)),
+        "hosts": [
+            {"name": host.name, "broker": host.broker, "joined": host.joined_s, "up_to_date": host.is_up_to_date}
+            for host in list_hosts(authority)
+        ],
         "tokens": [
             {"name": name, "until": until_s}
             for name, until_s in authority.store.execute(
@@ -68,7 +76,7 @@ def format_ca_description(document: dict[str, Any], now_s: float) -> str:
         lines.append(f"CA {entry['number']} {role}, until {format_utc_minute(entry['until'])}{expiry_hint}")
     rows = [("NAME", "UNTIL", "CA")]
     rows += [
-        (entry["name"], format_utc_minute(entry["until"]), str(entry["authority"]))
+        (_name_certificate(entry), format_utc_minute(entry["until"]), str(entry["authority"]))
         for entry in document["certificates"]
     ]
     rows += [
@@ -85,4 +93,17 @@ def format_ca_description(document: dict[str, Any], now_s: float) -> str:
     ]
     rows += [(name, "", "password") for name in document["passwords"]]
     lines += ["", *align_columns(rows)]
+
+    if document["hosts"]:
+        rows = [("HOST", "BROKER", "REVOCATIONS AND PASSWORDS")]
+        rows += [
+            (host["name"], host["broker"], "up to date" if host["up_to_date"] else "not fetched yet")
+            for host in document["hosts"]
+        ]
+        lines += ["", *align_columns(rows)]
     return "\n".join(lines) + "\n"
+
+
+def _name_certificate(entry: dict[str, Any]) -> str:
+    name: str = entry["name"]
+    return f"{name} on {entry['host']}" if "host" in entry and not is_host(name) else name

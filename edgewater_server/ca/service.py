@@ -16,7 +16,7 @@ import threading
 import time
 from pathlib import Path
 
-from edgewater.errors import RejectError
+from edgewater.errors import EdgewaterError, RejectError
 from edgewater.status.notices import Notice
 from edgewater.status.services import CaStatus
 from edgewater.status.status_file import StatusFile
@@ -25,6 +25,7 @@ from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.tls.enrollment_messages import parse_ca_url
 
 from .authority import CertificateAuthority
+from .host_list import publish_hosts
 from .https_server import CaServer
 from .local_certificates import CertificateFolders
 from .machine_addresses import machine_addresses, machine_names
@@ -37,6 +38,7 @@ __all__ = ["run"]
 REFRESH_INTERVAL_S = 60.0
 CLEANUP_INTERVAL_S = 3600.0
 _STATUS_INTERVAL_S = 0.5
+_HOSTS_INTERVAL_S = 2.0
 _WILDCARD_ADDRESSES = ("0.0.0.0", "::", "")  # noqa: S104 - compared with, not bound to
 
 log = logging.getLogger("edgewater.ca")
@@ -80,6 +82,8 @@ def _refresh_until_stopped(
     cleaned_s = time.monotonic()
     problems: list[str] = []
     notices: list[Notice] = []
+    published_s = -math.inf
+    host_problems: list[str] = []
     while not stopping.wait(_STATUS_INTERVAL_S):
         if (elapsed_s := time.monotonic() - cleaned_s) >= CLEANUP_INTERVAL_S:
             cleaned_s += elapsed_s
@@ -96,8 +100,21 @@ def _refresh_until_stopped(
                 if problem not in previous_problems:
                     log.warning("%s", problem)
             notices = _list_notices(authority, int(time.time()))
-        status.write(CaStatus(state="running", ready=True, url=url, alarms=problems, notices=notices))
+
+        if time.monotonic() - published_s >= _HOSTS_INTERVAL_S:
+            published_s = time.monotonic()
+            host_problems = _try_to_publish_hosts(authority)
+        status.write(CaStatus(state="running", ready=True, url=url, alarms=problems + host_problems, notices=notices))
     status.write(CaStatus(state="stopped", ready=False, url=url, alarms=problems))
+
+
+def _try_to_publish_hosts(authority: CertificateAuthority) -> list[str]:
+    """Follow what other processes have changed, such as passwords or the first host's address. Return any problem."""
+    try:
+        publish_hosts(authority, int(time.time()))
+    except (EdgewaterError, OSError, ValueError, sqlite3.OperationalError) as error:
+        return [f"the list of the cluster's hosts cannot be updated: {error}"]
+    return []
 
 
 def _list_notices(authority: CertificateAuthority, now_s: int) -> list[Notice]:

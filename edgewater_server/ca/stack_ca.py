@@ -5,8 +5,11 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+from stream_jobs.cluster_hosts import HOSTS_FILE
+
 from .authority import CertificateAuthority
 from .creation import discard_unused_empty_ca, needs_creation
+from .host_list import publish_hosts
 from .local_certificates import CERTIFICATE_LIFE_S
 
 __all__ = ["open_stack_ca"]
@@ -24,4 +27,6 @@ def open_stack_ca(data_dir: Path) -> CertificateAuthority:
     if not authority.store.setting("revoked"):
         with authority.store.transaction():
             authority.update_revocation_lists(now_s)
+    if authority.store.hosts() and not (data_dir / HOSTS_FILE).exists():
+        publish_hosts(authority, now_s)  # A restored first host must know the others before its services start.
     return authority

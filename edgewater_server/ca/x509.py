@@ -41,6 +41,7 @@ __all__ = [
     "CertificateSigner",
     "IssuedCertificate",
     "PresentedCertificate",
+    "create_signing_request",
     "derive_public_key",
     "extract_request_key",
     "generate_ca",
@@ -49,6 +50,7 @@ __all__ = [
     "is_valid_from_1970",
     "parse_certificate",
     "read_revocation_list_date",
+    "read_serial",
 ]
 
 NAME_CHARACTERS_MAX = 64
@@ -120,6 +122,27 @@ def generate_key() -> str:
 def derive_public_key(key: str) -> bytes:
     """Return the public key (DER) of a private key (PEM)."""
     return load_pem_private_key(key.encode(), None).public_key().public_bytes(*_PUBLIC_KEY_FORMAT)
+
+
+def read_serial(pem: str) -> str:
+    """Return a certificate's serial number. Raise DecodeError if `pem` is no certificate."""
+    try:
+        return f"{x509.load_pem_x509_certificate(pem.encode()).serial_number:x}"
+    except ValueError:
+        raise DecodeError("this is not a certificate (PEM)") from None
+
+
+def create_signing_request(key: str) -> str:
+    """Return a signing request (PEM) for a private key (PEM). Raise DecodeError unless that is an EC key."""
+    try:
+        private_key = load_pem_private_key(key.encode(), None)
+    except (TypeError, ValueError, UnsupportedAlgorithm):
+        private_key = None
+    if not isinstance(private_key, ec.EllipticCurvePrivateKey):
+        raise DecodeError("this is not an EC key (PEM)")
+
+    request = x509.CertificateSigningRequestBuilder(_to_x509_name("edgewater")).sign(private_key, hashes.SHA256())
+    return request.public_bytes(Encoding.PEM).decode()
 
 
 def extract_request_key(request: str) -> bytes:

@@ -19,12 +19,14 @@ from edgewater.system.clock import format_utc_minute
 from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
-from edgewater.tls.certificate_names import is_user
+from edgewater.tls.certificate_names import is_host, is_user
 from edgewater.tls.enrollment_messages import EnrollmentToken, parse_ca_url
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
 from edgewater_server.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
 from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
+
+from .ca_hosts import check_first_host, enroll_host, report_outdated_hosts, retire_host
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
@@ -98,8 +100,9 @@ def add_ca_commands(parser: argparse.ArgumentParser) -> None:
         help="revoke the certificates of a device or service, or its password",
         description="Revoke all certificates and unused tokens of a name, or its password. Servers reject its "
         "new connections once they have reloaded revoked.pem. A revoked client's connection stays open until the "
-        "server closes it. Clients leave a revoked server as soon as they have the new revoked.pem.",
-        epilog="examples:\n  edgewater ca revoke pump-7\n",
+        "server closes it. Clients leave a revoked server as soon as they have the new revoked.pem. For "
+        "host:NAME, revoke the certificates of that host's services too, and remove it from the cluster.",
+        epilog="examples:\n  edgewater ca revoke pump-7\n  edgewater ca revoke host:b\n",
     )
     revoke.add_argument("name", metavar="NAME", help="as `edgewater ca list` shows it")
     revoke.set_defaults(run=_revoke)
@@ -125,15 +128,18 @@ def add_enroll_command(parser: argparse.ArgumentParser) -> None:
         "installs the agent on other machines and joins `edgewater up --host 0.0.0.0`, and on standard output the "
         "command that only runs it. Their device name defaults to the hostname; "
         "--device overrides it. For user:NAME, print the `edgewater login` command with which that person can deploy "
-        "functions from another machine."
+        "functions from another machine. For host:NAME, print the commands with which a further host joins this one "
+        "in a cluster."
     )
     parser.epilog = (
         "examples:\n  edgewater enroll\n  edgewater enroll pump-7\n  edgewater enroll shelly-7 --password\n"
-        "  edgewater enroll user:anna\n"
+        "  edgewater enroll user:anna\n  edgewater enroll host:b --host b.example\n"
         "  edgewater enroll --url https://hub.example:18443 --mqtt-port 18883\n"
         "  edgewater enroll service:mqtt --host mqtt.example --life 10min\n"
     )
-    parser.add_argument("name", metavar="NAME", nargs="?", default="", help="the device, service:<role> or user:<name>")
+    parser.add_argument(
+        "name", metavar="NAME", nargs="?", default="", help="the device, service:<role>, user:<name> or host:<name>"
+    )
     parser.add_argument(
         "--password",
         action="store_true",
@@ -188,9 +194,27 @@ def _now_s() -> int:
     return int(time.time())
 
 
+def _find_stack_ca(directory: Path) -> Path:
+    """Return where `up` would have its CA, if `directory` is the default only because neither of them exists."""
+    return STACK_CA_DIRECTORY if directory == DIRECTORY_DEFAULT and not directory.exists() else directory
+
+
+def _open_authority(directory: Path) -> CertificateAuthority:
+    from edgewater_server.ca.authority import CertificateAuthority
+
+    _refuse_on_further_host(directory)
+    return CertificateAuthority(directory)
+
+
+def _refuse_on_further_host(directory: Path) -> None:
+    if not directory.exists():
+        check_first_host(_find_stack_ca(directory).parent)
+
+
 def _init(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.authority import CertificateAuthority
 
+    _refuse_on_further_host(arguments.dir)
     CertificateAuthority.create(arguments.dir, round(arguments.certificate_life), _now_s()).close()
     print(f"the CA is in {arguments.dir}; next: edgewater ca serve --dir {arguments.dir}")
     return 0
@@ -200,17 +224,17 @@ def _serve(arguments: argparse.Namespace) -> int:
     from edgewater_server.ca.service import run
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
+    _refuse_on_further_host(arguments.dir)
     settings = load_settings(CaSettings, "ca", file=arguments.config, flags=flags_from(arguments, CaSettings))
     with share_status(find_status_log(arguments.config)):
         return run(arguments.dir, arguments.run_dir, settings)
 
 
 def _issue(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.local_certificates import CertificateFolders, check_reload
 
     reload = check_reload(arguments.reload)
-    CertificateFolders(CertificateAuthority(arguments.dir)).issue(
+    CertificateFolders(_open_authority(arguments.dir)).issue(
         arguments.name, arguments.host, arguments.out, reload, _now_s()
     )
     print(f"{arguments.out} has the key and certificate of {arguments.name}")
@@ -218,15 +242,17 @@ def _issue(arguments: argparse.Namespace) -> int:
 
 
 def _enroll(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.given_hosts import record_given_host
 
     default_life = TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME
     life_s = round(arguments.life or parse_duration_seconds(default_life))
     if not 0 <= arguments.mqtt_port <= _PORT_MAX:
         raise SettingsError(f"option --mqtt-port is {arguments.mqtt_port}; use 1 to {_PORT_MAX}")
+    if is_host(arguments.name):
+        _refuse_on_further_host(arguments.dir)
+        return enroll_host(arguments, _find_stack_ca(arguments.dir), life_s)
 
-    authority = CertificateAuthority(arguments.dir)
+    authority = _open_authority(arguments.dir)
     if arguments.url:
         # The running servers then add this host to their certificates.
         record_given_host(authority.store, parse_ca_url(arguments.url)[0])
@@ -353,10 +379,9 @@ def _print_join_command(authority: CertificateAuthority, arguments: argparse.Nam
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.reports import describe_ca, format_ca_description
 
-    document = describe_ca(CertificateAuthority(arguments.dir), _now_s())
+    document = describe_ca(_open_authority(arguments.dir), _now_s())
     sys.stdout.write(
         json.dumps(document, indent=2) + "\n" if arguments.json else format_ca_description(document, time.time())
     )
@@ -364,27 +389,32 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.sensor_passwords import PASSWORDS, remove_sensor
 
-    authority = CertificateAuthority(arguments.dir)
+    authority = _open_authority(arguments.dir)
     if remove_sensor(arguments.dir / PASSWORDS, arguments.name):
         print(f"revoked the password of {arguments.name}")
+        report_outdated_hosts(authority)
         return 0
-    count = authority.revoke(arguments.name, _now_s())
-    print(
-        f"revoked {count_of(count, 'certificate')} of {arguments.name}; other machines learn of it when "
-        "they renew, within a day"
-    )
-    print("the join commands for other machines were revoked too: `edgewater enroll` prints a new one")
-    return _refresh_local_identities(authority)
+
+    if is_host(arguments.name):
+        retire_host(authority, arguments.name)
+    else:
+        count = authority.revoke(arguments.name, _now_s())
+        print(
+            f"revoked {count_of(count, 'certificate')} of {arguments.name}; other machines learn of it when "
+            "they renew, within a day"
+        )
+        print("the join commands for other machines were revoked too: `edgewater enroll` prints a new one")
+    exit_code = _refresh_local_identities(authority)
+    report_outdated_hosts(authority)
+    return exit_code
 
 
 def _rotate(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.ca.reports import ROTATION_MESSAGES
 
-    authority = CertificateAuthority(arguments.dir)
+    authority = _open_authority(arguments.dir)
     print(ROTATION_MESSAGES[authority.rotate(_now_s(), force=arguments.force)])
     return _refresh_local_identities(authority)
 

@@ -20,6 +20,7 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater_server.ca.database import DATABASE, read_machine_names
+from edgewater_server.ca.host_messages import MACHINES
 from edgewater_server.ca.sensor_passwords import USERS_MAX
 from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, Enrollment, EnrollmentFile
 
@@ -92,13 +93,23 @@ class EnrollmentList:
         self._current = msgspec.structs.replace(self._current, logins=logins, revoked_at_us=dict(revoked[-USERS_MAX:]))
 
     def _reload_machines(self) -> None:
-        if self._database is None or (version := file_version(self._database)) == self._database_version:
+        if self._database is None:
             return
+        # A cluster's further host has no CA, but a copy of the names.
+        copy = self._database.with_name(MACHINES)
+        path = copy if copy.exists() else self._database
+        if (version := file_version(path)) == self._database_version:
+            return
+
         try:
-            machines = read_machine_names(self._database)
+            machines = (
+                frozenset(copy.read_text("utf-8", "replace").split()) if path == copy else read_machine_names(path)
+            )
+        except OSError as error:
+            self._report(f"cannot read {path}: {error.strerror}")
         except sqlite3.Error as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_BUSY:
-                self._report(f"cannot read {self._database}: {error}")
+                self._report(f"cannot read {path}: {error}")
         else:
             self._database_version = version
             self._current = msgspec.structs.replace(self._current, machines=machines)

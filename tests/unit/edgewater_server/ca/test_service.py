@@ -34,6 +34,7 @@ def test_service_refreshes_folders_until_stopped_and_reports_problems(
     monkeypatch.setattr("edgewater_server.ca.service._STATUS_INTERVAL_S", 0.001)
     monkeypatch.setattr(service, CertificateFolders.__name__, lambda _: SimpleNamespace(refresh=refresh))
     monkeypatch.setattr(service, "CLEANUP_INTERVAL_S", 0)
+    monkeypatch.setattr(service, "publish_hosts", Mock(side_effect=OSError("the disk is full")))
     delete_expired = Mock(side_effect=sqlite3.OperationalError("database or disk is full"))
     store = SimpleNamespace(setting=lambda _: "0", delete_expired=delete_expired)
     authority = SimpleNamespace(store=store, describe_coming_expiry=lambda _: "")
