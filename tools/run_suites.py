@@ -104,17 +104,21 @@ def _run_part(part: Part, results: Results) -> None:
 def run_parts(parts: Sequence[Part], results: Results, jobs: int) -> bool:
     """Run the parts that have not passed yet, and return True if all have passed.
 
-    The checks of the repository start first, and then the parts that failed last time.
+    The checks of the repository start first, and then the parts that failed last time. Those that run alone are last.
     """
     missing = [part for part in parts if results.read_pass(part.name) is None]
     missing.sort(key=lambda part: (part.name != _FIRST_PART, not results.failed_last_time(part.name)))
     pool = ThreadPoolExecutor(jobs)
     try:
-        for future in [pool.submit(_run_part, part, results) for part in missing]:
+        for future in [pool.submit(_run_part, part, results) for part in missing if not part.runs_alone]:
             future.result()
     finally:
         # After Ctrl-C, which the running parts receive too, no further part starts.
         pool.shutdown(cancel_futures=True)
+
+    for part in missing:
+        if part.runs_alone:
+            _run_part(part, results)
     return all(results.read_pass(part.name) is not None for part in parts)
 
 

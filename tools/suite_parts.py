@@ -27,6 +27,8 @@ _LONG_FILES = (
     "faults/power/test_site_cuts.py",
 )
 """Each of these is a part, so that no part is much longer than the others."""
+_PARTS_THAT_RUN_ALONE = ("e2e/hosts extended",)
+"""Three hosts and three nodes of Kafka need the whole machine."""
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider")
 
 
@@ -40,6 +42,10 @@ class Part:
     """Whether its processes record the crash points at which they die."""
     in_ci: bool = False
     """Whether `make test-ci` runs it."""
+
+    @property
+    def runs_alone(self) -> bool:
+        return self.name in _PARTS_THAT_RUN_ALONE
 
 
 def _list_folders(tests: Path) -> Iterator[Path]:

@@ -56,6 +56,12 @@ def test_checks_of_the_repository_run_before_failed_and_longer_parts(tmp_path):
     assert "repository" in [part.name for part in list_test_parts(ROOT) if part.in_ci]
 
 
+def test_part_that_runs_alone_starts_when_all_others_have_ended(tmp_path):
+    (alone,) = (part.name for part in list_test_parts(ROOT) if part.runs_alone)
+
+    assert run(tmp_path, "aa", names=(alone, "first", "second")) == (True, ["first", "second", alone])
+
+
 def test_repeated_part_loses_its_earlier_kills_and_the_others_keep_theirs(tmp_path):
     results = Results(tmp_path, Tree("aa", {}), 0)
     for name, point in [("edited", "old"), ("other", "kept"), ("edited", "new")]:

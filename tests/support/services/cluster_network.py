@@ -28,7 +28,7 @@ from tests.support.services.servers import Kafka
 from tests.support.services.two_machines import Machine, open_machine
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["LAKE", "ClusterNetwork", "Direction", "cluster_network", "enter_network"]
+__all__ = ["LAKE", "ClusterNetwork", "Direction", "HubNetwork", "cluster_network", "enter_network"]
 
 LAKE = "s3://edgewater/lake"
 _HUB_ADDRESS = "10.76.0.1"
@@ -57,28 +57,22 @@ def enter_network(machine: Machine) -> Iterator[None]:
             switch(own.fileno())
 
 
-class ClusterNetwork:
-    """The servers, which run on the machine `hub`. `environment` points a service to the log and the lake."""
+class HubNetwork:
+    """Machines that reach each other through the machine `hub`, which has the object store and any other servers."""
 
     def __init__(self, directory: Path, exits: contextlib.ExitStack) -> None:
         self.directory = directory
         self._exits = exits
         self._machine_count = 0
         self.hub = self._open_machine("hub", _HUB_ADDRESS)
+        self.hub.run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
+        to_loopback = f"ip daddr {_HUB_ADDRESS} ip protocol tcp dnat to 127.0.0.1"
+        _add_rule(self.hub, "forwarding", "nat", "prerouting", to_loopback)
 
-        self.kafka = Kafka(directory / "kafka", directory / "kafka-run")
-        self.kafka.process.forked = False
-        exits.callback(self.kafka.kill)
         with enter_network(self.hub):
-            self.mqtt = exits.enter_context(Mosquitto(directory / "mosquitto"))
             self.store = exits.enter_context(SeaweedFs(directory))
-            self.kafka.start()
-
-        self.environment = self.store.environment() | {
-            "EDGEWATER_KAFKA_CLIENT__BOOTSTRAP_SERVERS": self.kafka.bootstrap_servers,
-            "EDGEWATER_WORKER__LAKE": LAKE,
-        }
-        _add_rule(self.hub, "forwarding", "nat", "prerouting", "ip protocol tcp dnat to 127.0.0.1")
+        self.server_ports = [self.store.port]
+        """The hub's ports that each new machine has on its own loopback address."""
 
     def _open_machine(self, name: str, address: str) -> Machine:
         machine = self._exits.enter_context(open_machine(name, address))
@@ -96,10 +90,11 @@ class ClusterNetwork:
         for end, peer in ((self.hub, machine), (machine, self.hub)):
             end.run("ip", "address", "add", end.address, "peer", peer.address, "dev", cable)
             end.run("ip", "link", "set", cable, "up")
+        machine.run("ip", "route", "add", "10.76.1.0/24", "via", _HUB_ADDRESS)
 
         _add_rule(machine, "forwarding", "nat", "postrouting", f"oifname {cable} masquerade")
-        for server in (self.kafka, self.mqtt, self.store):
-            self.forward(machine, server.port)
+        for port in self.server_ports:
+            self.forward(machine, port)
         return machine
 
     def forward(self, machine: Machine, port: int) -> None:
@@ -114,6 +109,21 @@ class ClusterNetwork:
         if Direction.FROM_SERVER in direction:
             _add_rule(machine, table, "filter", "input", f"tcp sport {port} drop")
 
+    def cut_cable(self, machine: Machine) -> None:
+        """Drop all packets from and to `machine`."""
+        table = f"cut{machine.holder}"
+        _add_rule(self.hub, table, "filter", "prerouting", f"ip saddr {machine.address} drop")
+        _add_rule(machine, table, "filter", "prerouting", "iifname != lo drop")
+
+    def cut_between(self, machine: Machine, other: Machine) -> None:
+        """Drop the packets between two machines, until `machine` is healed."""
+        pair = f"{{ {machine.address}, {other.address} }}"
+        _add_rule(self.hub, f"cut{machine.holder}", "filter", "forward", f"ip saddr {pair} ip daddr {pair} drop")
+
+    def cut_server(self, machine: Machine, port: int) -> None:
+        """Drop all packets to a port of the hub, also from the hub itself, until `machine` is healed."""
+        _add_rule(self.hub, f"cut{machine.holder}", "filter", "input", f"tcp dport {port} drop")
+
     def cut_writes(self, machine: Machine) -> None:
         """Drop the packets from `machine` to the store that begin a PUT request."""
         is_put = f"tcp dport {self.store.port} @ih,0,32 0x{b'PUT '.hex()}"
@@ -123,6 +133,25 @@ class ClusterNetwork:
         """End all cuts of `machine`."""
         for end in (self.hub, machine):
             end.run(nft_binary(), f"add table ip cut{machine.holder}; delete table ip cut{machine.holder}")
+
+
+class ClusterNetwork(HubNetwork):
+    """A network whose hub also runs Kafka and Mosquitto. `environment` points a service to the log and the lake."""
+
+    def __init__(self, directory: Path, exits: contextlib.ExitStack) -> None:
+        super().__init__(directory, exits)
+        self.kafka = Kafka(directory / "kafka", directory / "kafka-run")
+        self.kafka.process.forked = False
+        exits.callback(self.kafka.kill)
+        with enter_network(self.hub):
+            self.mqtt = exits.enter_context(Mosquitto(directory / "mosquitto"))
+            self.kafka.start()
+
+        self.server_ports += [self.kafka.port, self.mqtt.port]
+        self.environment = self.store.environment() | {
+            "EDGEWATER_KAFKA_CLIENT__BOOTSTRAP_SERVERS": self.kafka.bootstrap_servers,
+            "EDGEWATER_WORKER__LAKE": LAKE,
+        }
 
     def start(self, machine: Machine, name: str, *arguments: str | Path, **variables: str) -> Product:
         """Start `edgewater ARGUMENTS --name NAME --run-dir ...` on `machine`. It is killed at the end."""
