@@ -10,7 +10,14 @@ from tests.support.services.host_cluster import HostCluster
 from tests.support.services.numbered_devices import NumberedAgent
 from tests.support.wait import DEADLINE_S, PATIENCE, until
 
-__all__ = ["RESUMPTION_S", "check_each_row_once", "check_resumption", "count_events", "read_numbers", "wait_for_new_rows"]
+__all__ = [
+    "RESUMPTION_S",
+    "check_each_row_once",
+    "check_resumption",
+    "count_events",
+    "read_numbers",
+    "wait_for_new_rows",
+]
 
 RESUMPTION_S = 60 * PATIENCE
 """The promise of docs/operator/cluster.md."""
@@ -36,7 +43,9 @@ def _read_totals(cluster: HostCluster) -> Counter[str]:
 
 def count_events(cluster: HostCluster, alarm: str, device: str, event: str) -> int:
     messages = cluster.list_alarm_events()
-    return sum((message["alarm"], message["device"], message["event"]) == (alarm, device, event) for message in messages)
+    return sum(
+        (message["alarm"], message["device"], message["event"]) == (alarm, device, event) for message in messages
+    )
 
 
 def _expect_new_rows(cluster: HostCluster, names: Iterable[str]) -> dict[str, Callable[[], bool]]:

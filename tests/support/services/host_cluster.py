@@ -40,7 +40,6 @@ BUCKET = "s3://plant/lake"
 JOB_FILE = "tally.py"
 _HOSTS = ("first", "b", "c")
 _KAFKA_PORT = 9092
-_GIT = "git -c user.name=operator -c user.email=operator@plant.example"
 _JOB = """\
 from edgewater import Job
 
@@ -82,7 +81,7 @@ to = "hook"
 [[alarms]]
 name = "silent"
 silent = "10s"
-devices = "door"
+device = "door"
 to = "hook"
 
 [to.hook]
@@ -126,15 +125,16 @@ class HostCluster:
     # The project
 
     def _create_project(self) -> None:
+        self.first.run("git config --global user.name operator && git config --global user.email operator@example.com")
         self.first.run(f"git init -q --bare -b main {self.repository} && git clone -q {self.repository} plant")
         settings = _SETTINGS.format(webhook=f"{self.network.hub.address}:{self._webhook.server_port}")
         for name, text in {"edgewater.toml": settings, JOB_FILE: _JOB, "server.py": _FUNCTION}.items():
             (self.first.project / name).write_text(text)
-        (self.first.project / ".gitignore").write_text("__pycache__\nbackups\n")
+        (self.first.project / ".gitignore").write_text("__pycache__\n")
         self.push()
 
     def push(self) -> None:
-        self.first.run(f"git add . && {_GIT} commit -q -m edit && git push -q origin HEAD:main")
+        self.first.run("git add . && git commit -q -m edit && git push -q -u origin HEAD:main")
 
     def add_settings(self, text: str) -> None:
         with (self.first.project / "edgewater.toml").open("a") as file:
@@ -175,7 +175,7 @@ class HostCluster:
     @staticmethod
     def parse_line(output: str) -> str:
         """Return the argument of `--join` in the output of `enroll`, quoted for the shell."""
-        return shlex.quote(shlex.split(output.partition("--join")[2] or output)[0])
+        return shlex.quote(shlex.split(output.partition("--join")[2])[0])
 
     def read_status(self, name: str) -> dict[str, Any]:
         result = self.hosts[name].attempt("edgewater status --json")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import subprocess
@@ -42,10 +43,11 @@ class LakeReader:
 def _serve() -> None:
     import lake
 
+    open_lake = functools.cache(lake.open)
     for line in sys.stdin:
         location, table, sql = json.loads(line)
-        with lake.open(location) as opened:
-            rows = opened.query(sql).dicts() if table in opened.snapshot().tables else []
+        snapshot = open_lake(location).snapshot()
+        rows = snapshot.query(sql).dicts() if table in snapshot.tables else []
         print(json.dumps(rows, default=str), flush=True)
 
 
