@@ -3,6 +3,8 @@
 The directory itself is never replaced, because it may be a mount point, a symbolic link or the working directory. The
 files are written to a folder inside it (`RESTORING`) and then moved up. While that folder exists, `up` and `backup`
 refuse the directory, and another restore removes what the interrupted one has left.
+
+The tables of a cluster's backup are left out if its bucket still has the lake (`surviving_lake.py`).
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
@@ -23,7 +26,7 @@ from edgewater.system.shared_files.restored_sessions import write_restored_epoch
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.site.data_directory import RESTORING, DirectoryLock
 from edgewater_server.site.data_folder import ignore_data_in_git, list_spool_epochs
-from edgewater_server.site.manifest import FileEntry, Manifest, verify_backup
+from edgewater_server.site.manifest import FileEntry, Manifest, read_manifest, verify_backup
 from edgewater_server.stack.last_run import LastRun
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
@@ -33,8 +36,9 @@ from lake.transaction_log.identity import open_storage
 from lake.user_transactions.commit import publish_all
 
 from .folder import IGNORE_EVERYTHING, is_backup
+from .surviving_lake import drop_stored_messages, find_surviving_lake
 
-__all__ = ["CONTROLLER_FOLDER", "restore", "upload_lake"]
+__all__ = ["CONTROLLER_FOLDER", "Restored", "restore", "upload_lake"]
 
 CONTROLLER_FOLDER = "controller"
 _LOCK = "up.lock"
@@ -43,14 +47,23 @@ _MOVES = "moves"
 """A folder in `RESTORING` with an empty file for each name that is moved up into the directory."""
 
 
-def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None]) -> Manifest:
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """A finished restore. `surviving_lake` is the URL of the cluster's lake if the backup's tables were left out."""
+
+    manifest: Manifest
+    surviving_lake: str
+
+
+def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None]) -> Restored:
     """Verify `backup`, then restore it into `directory`. If `lake` is not empty, the tables go to that URL.
 
     Raises:
         StopError: the backup is damaged, a target is not empty, or writing fails. The targets are left as they were.
     """
     _check_directory(backup, directory)
-    storage = open_storage(lake) if lake else None
+    surviving_lake = find_surviving_lake(backup, read_manifest(backup), lake)
+    storage = open_storage(lake) if lake and not surviving_lake else None
     if storage is not None:
         _check_storage(storage, lake)
     verified = verify_backup(backup)
@@ -59,7 +72,7 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
     manifest = verified.manifest
     try:
         with _restoring(backup, directory, manifest.folders["."]) as staging:
-            _copy_files(backup, manifest, staging, with_lake=storage is None)
+            _copy_files(backup, manifest, staging, with_lake=not (lake or surviving_lake))
             _drop_ignore_file(staging, directory)
             _mark_spools(staging, warn)
             # This precedes the move, so that no controller can start from the copy without knowing that it is one.
@@ -67,13 +80,17 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
                 mark_restored(staging / CONTROLLER_FOLDER)
             if storage is not None:
                 upload_lake(backup, manifest.files, storage)
-                LastRun(staging).keep(moved_lake=lake)
-            _record_gap(lake or str(staging / "lake"), manifest)
+            if lake or surviving_lake:
+                LastRun(staging).keep(moved_lake=lake or surviving_lake)
+            if surviving_lake:
+                drop_stored_messages(staging, surviving_lake, manifest.at, warn)
+            else:
+                _record_gap(lake or str(staging / "lake"), manifest)
             _move_up(staging, directory)
     except OSError as error:
         raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
     ignore_data_in_git(directory)
-    return manifest
+    return Restored(manifest, surviving_lake)
 
 
 def _record_gap(lake: str, manifest: Manifest) -> None:

@@ -26,16 +26,26 @@ examples:
   edgewater restore /mnt/usb/edgewater-20260301T020000Z
   edgewater restore /mnt/usb/edgewater-20260301T020000Z --dir site-7 --lake s3://bucket/lake
 """
-_TO_REPEAT = """\
+_LOSSES = """\
 any rows that arrived after {time} are missing, unless your Kafka still has them; their number cannot be
 known, and `edgewater lake status` lists the gaps
-alarms that were raised after {time} are forgotten, so their receivers get no end; check what they have switched on
+alarms that were raised after {time} are forgotten, so their receivers get no end; check what they have switched on"""
+_LOSSES_BESIDE_LAKE = """\
+rows that were only in the old host's journals or in its own device's spool are lost
+the history of imports and the state of this host's functions are as of {time}; the lake has the later rows, so do not
+repeat or continue an import"""
+_TO_REPEAT = """\
 changes since the backup of {time} are undone; repeat those that you made:
 - revocations and retirements (`ca revoke`, `devices remove`): until then, those devices and logins are let in again
 - replacements (`devices replace`): until then, the old hardware is let in again under the device's name
-- erasures (`devices erase`): the rows are back
-- edits of the device registry (`devices set`)
 - users and passwords (`console password`, `console revoke`, `enroll NAME --password`): the old ones are valid again"""
+_TO_REPEAT_FOR_TABLES = """\
+- erasures (`devices erase`): the rows are back
+- edits of the device registry (`devices set`)"""
+_TO_REPEAT_FOR_HOSTS = """\
+- retired hosts (`ca revoke host:NAME`): until then, they are trusted again
+- joined hosts (`enroll host:NAME`, `up --join`): until then, the other hosts and the agents do not use their brokers
+  (all hosts adopt the backup's passwords, revocations and list of hosts as soon as `up` runs here)"""
 _TO_REPEAT_FOR_DEPLOYMENTS = """\
 - deployments, values and secrets (`deploy`, `deployments remove`, `config`, `secrets`)
 a device that has something newer than the backup is left alone, and `edgewater status` names it, until you repeat the
@@ -96,10 +106,12 @@ def _back_up(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.create import back_up, delete_older_backups
     from edgewater_server.site.data_directory import check_not_restoring
     from edgewater_server.status.reader import get_lake_location
+    from stream_jobs.cluster_hosts import read_cluster, require_first_host
 
     if arguments.verify:
         return _verify(arguments)
     started_s = time.monotonic()
+    require_first_host(arguments.dir, "backup")
     check_not_restoring(arguments.dir)
     _check_data_folder(arguments.dir)
     backup = back_up(arguments.dir, get_lake_location(arguments.dir), arguments.folder, _warn)
@@ -107,6 +119,9 @@ def _back_up(arguments: argparse.Namespace) -> int:
         f"{backup.path}: the tables as of transaction {backup.transaction}, {backup.table_bytes / 1e6:,.1f} MB, "
         f"of which {backup.new_bytes / 1e6:,.1f} MB are new; {time.monotonic() - started_s:.1f} s"
     )
+    if (cluster := read_cluster(backup.path)) is not None:
+        names = ", ".join(host.name for host in cluster.others)
+        print(f"the journals of the other hosts ({names}) are not in it, nor are the rows that are only in Kafka")
     if arguments.keep:
         for path in delete_older_backups(backup, arguments.keep, _warn):
             print(f"deleted {path}")
@@ -150,18 +165,45 @@ def _reject_folder_of_backups(path: Path) -> None:
 def _restore(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.restore import CONTROLLER_FOLDER, restore
     from lake.stores.object_store_url import is_url
+    from stream_jobs.cluster_hosts import read_cluster
 
     _reject_folder_of_backups(arguments.backup)
-    manifest = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
-    print(
-        f"{arguments.dir}: the tables as of transaction {manifest.transaction}; "
-        "start it with the command that you used before"
-    )
-    if arguments.lake:
-        print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
-    elif is_url(manifest.lake):
-        print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
-    print(_TO_REPEAT.format(time=format_utc_minute(manifest.at)))
+    restored = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
+    manifest = restored.manifest
+    is_cluster = read_cluster(arguments.dir) is not None
+    # Hosts may have joined such a stack after its backup.
+    may_have_hosts = is_cluster or (is_url(manifest.lake) and "log" not in manifest.folders)
+
+    if restored.surviving_lake:
+        print(
+            f"{arguments.dir}: {restored.surviving_lake} still has the cluster's lake, so the backup's tables are left "
+            "out and the bucket is unchanged; once the old first host is off for good, start `edgewater up` under its "
+            "address"
+        )
+        paragraphs = [_LOSSES_BESIDE_LAKE, _TO_REPEAT]
+        if "import" in manifest.folders:
+            paragraphs.append("- erasures (`devices erase`): the history of imports has the devices' values again")
+    else:
+        print(
+            f"{arguments.dir}: the tables as of transaction {manifest.transaction}; "
+            "start it with the command that you used before"
+        )
+        if arguments.lake:
+            print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
+        elif is_cluster:
+            print(
+                f"the tables are now in {arguments.dir / 'lake'}, but a cluster needs them in its bucket: stop the "
+                "other hosts, and run `edgewater migrate` before `up`"
+            )
+        elif is_url(manifest.lake):
+            print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
+            if may_have_hosts:
+                print(f"if hosts have joined since and {manifest.lake} is intact, delete that folder instead")
+        paragraphs = [_LOSSES, _TO_REPEAT, _TO_REPEAT_FOR_TABLES]
+
+    if may_have_hosts:
+        paragraphs.append(_TO_REPEAT_FOR_HOSTS)
     if (arguments.dir / CONTROLLER_FOLDER).is_dir():
-        print(_TO_REPEAT_FOR_DEPLOYMENTS)
+        paragraphs.append(_TO_REPEAT_FOR_DEPLOYMENTS)
+    print("\n".join(paragraphs).format(time=format_utc_minute(manifest.at)))
     return 0

@@ -21,6 +21,7 @@ from edgewater_server.cli.device_registry import add_subcommand, check_devices_e
 from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.reader import observe_stack, open_stack_lake
 from lake.devices.expectation import RETIRED, is_retired
+from stream_jobs.cluster_hosts import require_first_host
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
@@ -56,6 +57,7 @@ def add_lifecycle_commands(commands: Any) -> None:
 def _remove(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
 
+    require_first_host(arguments.dir, "devices remove")
     device = check_device_or_child(arguments.device)
     gateway = get_gateway(device)
     authority = None if gateway else _open_authority(arguments)
@@ -76,6 +78,7 @@ def _replace(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
+    require_first_host(arguments.dir, "devices replace")
     device = check_device_or_child(arguments.device)
     if gateway := get_gateway(device):
         raise RejectError(

@@ -38,6 +38,7 @@ from lake.stores.location import has_lake
 from lake.stores.object_store_url import is_url
 from lake.transaction_log.identity import open_storage
 from lake.user_transactions.commit import commit_pending_rows
+from stream_jobs.cluster_hosts import require_first_host
 
 from .log_drain import MovingStack, drain_log
 
@@ -46,6 +47,7 @@ __all__ = ["migrate"]
 
 def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
     """Move what is left to move. Raise StopError if the stack runs, or a target or a job cannot be used."""
+    require_first_host(options.directory, "migrate")
     options = classify_files(options)
     configuration = StackConfig(options.config)
     configuration.check()
