@@ -89,15 +89,15 @@ class Router:
                 return subscriber
         return None
 
-    def publish(self, message: Message, sender: Subscriber | None = None) -> bool:
-        """Pass a message to its subscribers. Return False if the sender may not publish it."""
+    def publish(self, message: Message, sender: Subscriber | None = None, *, at_us: int = 0) -> bool:
+        """Pass a message to its subscribers, as of `at_us` or now. Return False if the sender may not publish it."""
         if message.topic.startswith("$"):
             return True  # These topics are a broker's own, but a Mosquitto bridge reports its state there.
         if sender is not None and not self.allows(sender.user, "publish to", message.topic):
             return False
 
         message.arrived_s = time.monotonic()
-        message.arrived_us = time.time_ns() // 1000
+        message.arrived_us = at_us or time.time_ns() // 1000
         self.received += 1
         self.received_bytes += len(message.payload)
         if message.retain:
