@@ -59,6 +59,8 @@ _log = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 3.0
 _POLL_MS = 100
+_REQUEST_TIMEOUT_MS = 10_000
+"""A member looks for its group's new coordinator only after a heartbeat to a silent one has timed out."""
 _IDLE_WAIT_S = 1.0
 _SPIN_CPU_S = 0.03
 _SPIN_BACKOFF_S = 1.0
@@ -222,6 +224,7 @@ class GroupMembership:
             session_timeout_ms=session_ms,
             heartbeat_interval_ms=session_ms // HEARTBEATS_PER_SESSION,
             max_poll_interval_ms=max(10 * session_ms, 60_000),
+            request_timeout_ms=max(session_ms, _REQUEST_TIMEOUT_MS),
             reconnect_backoff_max_ms=RECONNECT_BACKOFF_MAX_MS,
             enable_auto_commit=False,
             auto_offset_reset="latest",

@@ -40,6 +40,7 @@ INHERITED_NAMES = {
     "stream_jobs/worker/consuming/faust_source.py": {
         "_commit",
         "_create_directories",
+        "_create_worker_consumer",
         "_drain_messages",
         "_ensure_consumer",
         "_new_consumer_thread",

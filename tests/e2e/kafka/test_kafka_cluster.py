@@ -7,6 +7,7 @@ recover. The time counts from the kill, or from the restart of the nodes if the 
 from __future__ import annotations
 
 import os
+import signal
 import statistics
 import time
 from collections.abc import Iterator
@@ -17,8 +18,10 @@ import pytest
 from kafka.admin import ConfigResource, ConfigResourceType
 
 from edgewater.errors import RetryError, StopError
+from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
-from stream_jobs.kafka_client import LogClient, ensure_topics
+from stream_jobs.jobs.default_job import DEFAULT_JOB
+from stream_jobs.kafka_client import BRIDGE_GROUP, LogClient, ensure_topics, get_consumer_group
 from tests.support.services.kafka_nodes import KafkaNodes, kafka_nodes
 from tests.support.services.shards_chain import PARTITIONS, ShardsChain
 from tests.support.wait import DEADLINE_S, until
@@ -160,6 +163,32 @@ def test_each_row_lands_once_when_a_partition_leader_is_killed(nodes: KafkaNodes
         until(lambda: leader not in {part["leader_id"] for part in nodes.partitions()}, what="another leader")  # noqa: B023
         rows = whole_again(nodes, chain)
     report("a partition's leader killed", times, rows)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("group", [BRIDGE_GROUP, get_consumer_group(DEFAULT_JOB)])
+def test_rows_resume_within_a_minute_when_the_host_of_a_groups_coordinator_goes_silent(
+    nodes: KafkaNodes, chain: ShardsChain, group: str
+) -> None:
+    """Unlike a killed node, a frozen one resets no connection, so only the clients' timeouts end their requests."""
+    bridge = chain.start_process(chain.bridge_named("lost-bridge"))
+    worker = chain.start_process(chain.worker_named("lost-worker"))
+    until(lambda: (bridge.status() or {}).get("shards"), what="the second bridge's shards")
+    until(lambda: (worker.status() or {}).get("partitions"), what="the second worker's partitions")
+    pid = nodes.cluster.pids[coordinator := nodes.find_coordinator(group)]
+
+    os.kill(pid, signal.SIGSTOP)
+    began_s = time.monotonic()
+    try:
+        bridge.kill()
+        worker.kill()
+        until(lambda: (chain.bridge.status() or {}).get("shards") == SHARDS, what="the takeover of all shards")
+        times = recovered(chain, began_s)
+    finally:
+        nodes.kill(coordinator)
+        rows = whole_again(nodes, chain)
+    report(f"the coordinator of {group} frozen", [times], rows)
+    assert max(times) < 60
 
 
 @pytest.mark.extended

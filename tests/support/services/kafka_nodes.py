@@ -87,6 +87,14 @@ class KafkaNodes:
         )
         return sorted(partitions, key=lambda partition: int(partition["partition_index"]))
 
+    def find_coordinator(self, group: str) -> int:
+        """Return the group's coordinator, which leads the partition that Java's hash of the group's name selects."""
+        java_hash = 0
+        for character in group:
+            java_hash = (31 * java_hash + ord(character) + 2**31) % 2**32 - 2**31
+        partitions = self.partitions("__consumer_offsets")
+        return int(partitions[abs(java_hash) % len(partitions)]["leader_id"])
+
     def in_sync(self, topic: str = LOG_BATCHES) -> bool:
         """Return True if every partition of the topic has three in-sync replicas."""
         return all(len(partition["isr_nodes"]) == 3 for partition in self.partitions(topic))
