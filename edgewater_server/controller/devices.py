@@ -98,6 +98,10 @@ class DeviceTable:
                 )
             device = self.by_name[name] = Device(name, report, now_at, online=True)
 
+        has_moved = device.broker not in (None, broker)
+        if has_moved and report.stopping:
+            return False  # A device reports when it connects, so this was delayed at a broker that it has left.
+
         device.report = report
         device.broker = broker
         device.online = not report.stopping
@@ -105,6 +109,8 @@ class DeviceTable:
         device.seen_at = now_at
         device.seen_s = now_s
         device.ask_at_s = now_s + report.send_interval_s + self.offline_after_s / 2
+        if has_moved:  # If this report was delayed, the answer leads back to the device's real broker.
+            device.ask_at_s = min(device.ask_at_s, now_s + CONFIRM_S)
 
         self._awaited.discard(name)
         if is_news:

@@ -263,7 +263,7 @@ class Reconciler:
 
     def _ask_overdue_devices(self, now_s: float) -> None:
         for device in self._fleet.devices.take_due_for_asking(now_s):
-            for broker in self._brokers if device.broker is None else [device.broker]:
+            for broker in self._brokers:  # It may have moved to another one.
                 self._ask_for_report(broker, device.name)
 
     def _push_changes(self) -> None:

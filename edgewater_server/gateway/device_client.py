@@ -128,6 +128,9 @@ class DeviceClient:
             log.warning("device %s: %s", quote_value(device), error)
             return
         if isinstance(message, Offer):
+            known = self.offers.get(device)
+            if known is not None and known.broker != broker and message.asked_s < known.offer.asked_s:
+                return  # It was delayed at a broker that the device has left.
             if self.offers.pop(device, None) is None and len(self.offers) >= DEVICES_MAX:
                 del self.offers[next(iter(self.offers))]
             self.offers[device] = ReceivedOffer(message, time.monotonic(), broker)

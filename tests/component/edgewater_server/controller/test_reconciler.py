@@ -20,6 +20,7 @@ from edgewater.protocol.deployments import (
     SignedState,
     encode,
     identify_certificate,
+    reported_topic,
 )
 from edgewater.protocol.releases import Platform
 from edgewater_server.controller import changes, views
@@ -46,6 +47,27 @@ def start_second_revision(fleet: ControlledFleet) -> ScriptedDevice:
     fleet.deploy("v2")
     (canary,) = fleet.list_on_trial()
     return canary
+
+
+@pytest.mark.parametrize("stopping", [False, True])
+def test_delayed_report_from_the_broker_that_a_device_has_left_does_not_hide_it(fleet, stopping):
+    device = fleet.add("rover", broker=0)
+    delayed = replace(device.build_report(), stopping=stopping)
+    device.broker = 1
+    fleet.report(device)
+    fleet.reconciler.on_message(0, reported_topic("rover"), encode(delayed))
+
+    fleet.deploy("v1", to="all", now=True)
+    fleet.run(15)
+    assert fleet.get_sources()["rover"] == "v1"
+
+
+def test_device_whose_report_at_its_new_broker_was_lost_is_found_there(fleet):
+    device = fleet.add("rover", broker=0)
+    device.broker = 1
+    fleet.deploy("v1", to="all", now=True)
+    fleet.run(15)
+    assert fleet.get_sources()["rover"] == "v1"
 
 
 def test_rollout_reaches_one_device_then_all_through_both_brokers(fleet):

@@ -94,6 +94,14 @@ def test_pool_reports_which_broker_delivered_each_message() -> None:
     assert sorted(bench.got) == [(0, b"\0"), (1, b"\1"), (2, b"\2")]
 
 
+def test_full_queue_holds_back_invitations_only_while_its_broker_answers() -> None:
+    bench = PoolHarness()
+    bench.connections[1].takes = False
+    assert not bench.brokers.publish_to_all(0, "t", b"")
+    bench.connections[1].failed_for_s = 2.0
+    assert bench.brokers.publish_to_all(0, "t", b"")
+
+
 def test_pool_stops_reading_when_full_and_rotates_the_first_broker() -> None:
     bench = PoolHarness()
     for connection in bench.connections:
