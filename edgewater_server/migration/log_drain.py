@@ -17,7 +17,7 @@ from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.status.jobs import WorkerStatus
 from edgewater_server.site.configuration import as_environment
-from edgewater_server.stack.settings_check import check_bucket
+from edgewater_server.stack.settings_check import check_bucket, check_external_log
 from edgewater_server.stack.stack import START_TIMEOUT_S, Stack
 from edgewater_server.stack.up_options import name_job_workers
 from lake.commits import Commits, open_commits
@@ -43,7 +43,7 @@ class MovingStack(Stack):
         if is_url(self.lake):
             check_bucket(self.lake)
         if self.configuration.external_log:
-            self._check_external_log()
+            check_external_log(self.configuration)
 
     def start_embedded_log(self) -> str:
         """Start the old log, and return its address. The port is new, so that no producer finds it."""

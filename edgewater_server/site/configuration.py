@@ -124,12 +124,12 @@ class StackConfig:
             with skip_on_error():
                 if self.is_set(section, name):
                     raise SettingsError(
-                        f"{self._format_location(section, name)}: {message.format(value=self.get_value(section, name))}"
+                        f"{self.format_location(section, name)}: {message.format(value=self.get_value(section, name))}"
                     )
         with skip_on_error():
             if load_log_connection(self.file).uses_sasl and not self.external_log:
                 raise SettingsError(
-                    f"{self._format_location('kafka_client', 'sasl_username')}: the log of `edgewater up` has no "
+                    f"{self.format_location('kafka_client', 'sasl_username')}: the log of `edgewater up` has no "
                     "users; set bootstrap_servers in [kafka_client] to your Kafka"
                 )
         for name in ("alarm", "mapping"):
@@ -139,16 +139,16 @@ class StackConfig:
                     TomlTable(self._document, self._tables[name], None, name)
         if isinstance(self._tables.get("mapping"), dict) and self._tables["mapping"] and not self.has_mappings:
             raise SettingsError(
-                f"{self._format_location('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
+                f"{self.format_location('mapping')}: there is no [[mappings]] table, so nothing is mapped; write one "
                 "(`edgewater mapping learn` proposes them), or leave [mapping] out"
             )
         return [
-            f"{self._format_location(section, name)} is ignored: `edgewater up` decides this itself"
+            f"{self.format_location(section, name)} is ignored: `edgewater up` decides this itself"
             for section in _SERVICE_SECTIONS
             for name in _IGNORED_SETTINGS
             if name in get_accepted_names(import_settings_class(section)) and self.is_set(section, name)
         ] + [
-            f"{self._format_location(section)}: `edgewater up` does not run this server and ignores the section"
+            f"{self.format_location(section)}: `edgewater up` does not run this server and ignores the section"
             for section in ("mosquitto", "kafka")
             if section in self._tables
         ]
@@ -173,7 +173,7 @@ class StackConfig:
             warnings[str(file)] = warning
         return warnings
 
-    def _format_location(self, section: str, name: str = "") -> str:
+    def format_location(self, section: str, name: str = "") -> str:
         """Return the location of a setting for a message, such as `edgewater.toml:7 [bridge] name`."""
         key = self._find_key(section, name) if name else ""
         if key.startswith("EDGEWATER_"):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import importlib.util
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from edgewater.settings.loading import load_settings
 from edgewater.status.services import GatewayStatus
@@ -23,12 +23,19 @@ from edgewater_server.supervisor import Service
 __all__ = ["start_gateway"]
 
 
-def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: Mapping[str, int]) -> str:
-    """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed."""
+def start_gateway(
+    stack: Stack, addresses: StackAddresses, saved_ports: Mapping[str, int], *, is_local: bool = False
+) -> str:
+    """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed.
+
+    With `is_local`, it listens on loopback whatever the settings say, because their address is another host's.
+    """
     if importlib.util.find_spec("uvicorn") is None:
         return ""
     configuration = stack.configuration
     settings = load_settings(GatewaySettings, "gateway", file=configuration.file)
+    if is_local:
+        settings = replace(settings, host="127.0.0.1", url="")
     read_call_rules(configuration.file)  # Report invalid rules now, with their line numbers.
     if configuration.is_set("gateway", "port"):
         port = stack.ports.reserve_configured(settings.host, settings.port)

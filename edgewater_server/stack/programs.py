@@ -43,7 +43,10 @@ DRAIN_TIMEOUT_S = 2.0
 
 
 class AgentPlan(NamedTuple):
-    """How to run the agents. `prepare` is called with the function files for the first start, and returns the port."""
+    """How to run the agents. Without a device, the function files are left to another host.
+
+    `prepare` is called with the function files for the first start, and returns the port.
+    """
 
     options_by_device: Mapping[str, Sequence[str]]
     http_host: str
@@ -136,7 +139,7 @@ class Programs:
 
     def start_functions(self) -> None:
         """Start the agents if there is a function, and wait until they run. Raise StopError if they cannot."""
-        for file in self._options.functions:
+        for file in self.list_function_files():
             self._add(Program("function", file))
         for name in self._start_agents():
             if self._kept is not None:
@@ -171,7 +174,7 @@ class Programs:
             try:
                 for program in self._classify(entry.path, entry.key):
                     programs[program] = None
-                    if program not in self._listed:
+                    if program not in self._listed and self._runs_here(program):
                         added[program] = read_program(program.path)
             except StopError as error:
                 # The file is watched all the same, so that the list is tried again when it is saved.
@@ -201,7 +204,7 @@ class Programs:
         previous_workers = self.job_workers
         try:
             for program in self._listed:
-                if program not in self._files:
+                if program not in self._files and self._runs_here(program):
                     self._add(program, settings.added.get(program) or self._removed.get(program))
                     self._report(f"starting {program.kind} file {program.path}")
             if self.list_function_files() != previous_functions:
@@ -277,7 +280,10 @@ class Programs:
             self._report(f"stopped function file {program.path}")
 
     def list_function_files(self) -> list[Path]:
-        return [program.path for program in self._listed if program.kind == "function"]
+        return [program.path for program in self._listed if program.kind == "function" and self._runs_here(program)]
+
+    def _runs_here(self, program: Program) -> bool:
+        return program.kind == "job" or bool(self._agent_names)
 
     def _start_agents(self) -> list[str]:
         """Replace the agents by ones that run the listed functions, and return their names."""

@@ -18,7 +18,6 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from edgewater.errors import StopError
-from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.settings.loading import load_settings
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.files.durable_folders import make_folder
@@ -32,7 +31,6 @@ from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import choose_port
 from edgewater_server.supervisor import Service
 
 from .stack import START_TIMEOUT_S, Stack
@@ -62,7 +60,6 @@ class RemoteDeviceAccess:
         self._settings = load_settings(CaSettings, "ca", file=configuration.file)
         mqtt = load_settings(MqttSettings, "mqtt", file=configuration.file)
         self._plain_text_port = mqtt.plain_text_port
-        self._local_port = mqtt.local_port
         self._broker_dir = directory / "broker"
         self._ca_dir = directory / "ca"
         self._identities_dir = directory / IDENTITIES
@@ -82,20 +79,6 @@ class RemoteDeviceAccess:
         self._authority.store.set_settings(mapped=True)
 
     # Before the broker starts
-
-    def choose_broker_ports(self, stack: Stack, requested: int | None, kept: Mapping[str, int]) -> tuple[int, int]:
-        """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
-        port = choose_port(
-            "mqtt",
-            wanted=requested,
-            kept=kept.get("mqtts"),
-            usual=MQTTS_PORT,
-            taken=lambda port: stack.ports.reserve_or_explain(self.host, port),
-        )
-        local_port = self._local_port or kept.get("mqtt", MQTT_PORT)
-        if local_port in (port, self._plain_text_port) or not stack.ports.reserve(_LOOPBACK, local_port):
-            local_port = stack.ports.reserve_random(_LOOPBACK)
-        return port or 0, local_port
 
     def prepare_broker(self) -> list[str]:
         """Issue the broker's certificate if needed, and return the command-line options that use it."""

@@ -22,9 +22,10 @@ from edgewater.settings.project import read_project_timezone
 from edgewater.settings.sections import has_variable_location, import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.access.proxy import parse_proxy_config
+from edgewater_server.site.configuration import StackConfig
 from lake.compaction.retention_policy import parse_retention
 
-__all__ = ["add_location", "check_bucket", "errors_in_section", "load_sections"]
+__all__ = ["add_location", "check_bucket", "check_external_log", "errors_in_section", "load_sections"]
 
 _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent", "console")
 
@@ -69,6 +70,15 @@ def load_sections(file: Path | None) -> dict[str, Any]:
     with errors_in_section(file, "display"):
         load_timezone(file)
     return settings
+
+
+def check_external_log(configuration: StackConfig) -> None:
+    """Raise StopError with the first problem, which the services would otherwise each meet at every restart."""
+    from edgewater_server.doctor.kafka_connection import check_log
+
+    for finding in check_log(configuration):
+        if finding.status == "FAIL":
+            raise StopError("; ".join(filter(None, (finding.evidence, finding.fix))))
 
 
 def check_bucket(url: str) -> bool:

@@ -37,6 +37,7 @@ def format_banner(
     http_urls: Sequence[str],
     with_agent: bool,
     taken: Mapping[str, str],
+    cluster: str = "",
     join: str = "",
     console: str = "",
     gateway: str = "",
@@ -48,11 +49,12 @@ def format_banner(
 
     `taken` explains why "mqtt" or "http" is not on its default port. `join` has the lines of
     `format_join_commands`, and `console` is the console's line. `loaded` has the names of the user's functions, jobs
-    and rules, by kind.
+    and rules, by kind. `cluster` says which host of a cluster this is.
     """
     dir_option = "" if directory == DIRECTORY_DEFAULT else f" --dir {shlex.quote(str(directory))}"
     lake_dir_option = f" --dir {shlex.quote(addresses.lake)}" if configuration.is_set("worker", "lake") else dir_option
     lines = [f"Edgewater is running in {directory}, ready after {seconds:.1f} s.", ""]
+    lines += [f"  host    {cluster}"] if cluster else []
     lines += [f"  {console}", ""] if console else []
     lines += [*_format_loaded(loaded or {}), ""]
     if notes:

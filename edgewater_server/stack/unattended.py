@@ -146,7 +146,7 @@ class _SettingsChoice:
         except EdgewaterError as error:
             return str(error)
 
-        command = build_check_command(self._path, self._options.host)
+        command = build_check_command(self._path, self._options.checked_host)
         check = VersionCheck(command, saved, good, self._folder.with_name(".check-start"), time.monotonic())
         try:
             while (reason := check.poll_error(time.monotonic(), SLOW_LOAD_S)) is None:
@@ -165,6 +165,8 @@ class _SettingsChoice:
         for entry in read_project_files(self._path):
             if entry.path not in listed:
                 kinds = detect_file_kinds(entry.path) if entry.key == "files" else {entry.key.removesuffix("s")}
+                if self._options.is_further_host:
+                    kinds = set(kinds) - {"function"}
                 added |= {Program(kind, entry.path): read_program(entry.path) for kind in kinds}
         return added
 

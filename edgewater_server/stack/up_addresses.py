@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from edgewater.errors import StopError, quote_value
-from edgewater.protocol.mqtt_url import MQTT_PORT
+from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.system.processes.container import is_container
+from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
 from edgewater_server.site.data_directory import check_port, choose_port
 
 from .port_reservations import PortReservations
 
-__all__ = ["PortChooser", "choose_hosts"]
+__all__ = ["ALL_INTERFACES", "PortChooser", "choose_hosts", "get_requested_port"]
 
-_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only the ports with TLS listen there
+ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only the ports with TLS listen there
+_LOOPBACK = "127.0.0.1"
 _DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}
 
 
@@ -25,7 +27,7 @@ def choose_hosts(requested: str, configuration: StackConfig, mqtt_host: str, htt
     """
     if is_container():
         # A published port cannot reach the container's loopback.
-        host = requested or (mqtt_host if configuration.is_set("mqtt", "host") else _ALL_INTERFACES)
+        host = requested or (mqtt_host if configuration.is_set("mqtt", "host") else ALL_INTERFACES)
     else:
         host = requested or mqtt_host
         if requested or not configuration.is_set("agent", "http_host"):
@@ -35,6 +37,13 @@ def choose_hosts(requested: str, configuration: StackConfig, mqtt_host: str, htt
         if reason := check_port(address, 0):
             raise StopError(f"cannot listen at --host {quote_value(address)}: {reason}; use an address of this machine")
     return host, http_host
+
+
+def get_requested_port(option: int | None, configuration: StackConfig) -> int | None:
+    """Return the broker's port from `--mqtt-port` or the settings, or None if neither has one."""
+    if option is None and configuration.is_set("mqtt", "port"):
+        return int(configuration.get_value("mqtt", "port"))
+    return option
 
 
 class PortChooser:
@@ -58,3 +67,20 @@ class PortChooser:
         if chosen is None and requested is None:
             self.conflicts[protocol] = f"port {default} is {self._reservations.get_conflict(host, default)}"
         return chosen or 0
+
+    def choose_tls(
+        self, host: str, settings: MqttSettings, requested: int | None, saved_ports: Mapping[str, int]
+    ) -> tuple[int, int]:
+        """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
+        ports = self._reservations
+        port = choose_port(
+            "mqtt",
+            wanted=requested,
+            kept=saved_ports.get("mqtts"),
+            usual=MQTTS_PORT,
+            taken=lambda port: ports.reserve_or_explain(host, port),
+        )
+        local_port = settings.local_port or saved_ports.get("mqtt", MQTT_PORT)
+        if local_port in (port, settings.plain_text_port) or not ports.reserve(_LOOPBACK, local_port):
+            local_port = ports.reserve_random(_LOOPBACK)
+        return port or 0, local_port

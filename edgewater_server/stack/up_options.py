@@ -11,8 +11,10 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.settings.project import find_settings_file, read_project_files
 from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
 
 from .file_detection import detect_file_kinds, parse_source
+from .up_addresses import ALL_INTERFACES
 
 __all__ = [
     "UpOptions",
@@ -44,6 +46,17 @@ class UpOptions:
     http_port: int | None = None
     new_lake: bool = False
     """Whether an empty lake may be created although the last run had one."""
+    join: str = field(default="", repr=False)
+    """The line with which this machine joins a cluster."""
+
+    @property
+    def is_further_host(self) -> bool:
+        return bool(self.join) or read_host_name(self.directory) != FIRST_HOST
+
+    @property
+    def checked_host(self) -> str:
+        """The `--host` with which saved settings are checked. A further host listens for other machines without it."""
+        return self.host or (ALL_INTERFACES if self.is_further_host else "")
 
 
 def apply_project(options: UpOptions) -> UpOptions:

@@ -26,6 +26,7 @@ def _banner_lines(**others: object) -> set[str]:
     ("others", "line"),
     [
         ({"join": "  join    edgewater agent join host:1#x"}, "join edgewater agent join host:1#x"),
+        ({"cluster": "b, in a cluster with first"}, "host b, in a cluster with first"),
         ({"console": "console http://127.0.0.1:8000"}, "console http://127.0.0.1:8000"),
         ({"http_urls": ["http://127.0.0.1:8080/a"]}, "HTTP http://127.0.0.1:8080/a"),
         ({"with_agent": False}, "send edgewater agent run --device NAME --mqtt mqtt://127.0.0.1:1884"),

@@ -325,12 +325,12 @@ def test_damaged_ca_database_is_reported_once_and_does_not_end_up(
     monkeypatch.setattr("edgewater_server.stack.remote_devices.ADDRESS_POLL_INTERVAL_S", 0.0)
     out = io.StringIO()
     up = UpCommand(UpOptions(directory=tmp_path), out)
-    up._remote_access = RemoteDeviceAccess(tmp_path, "127.0.0.1", StackConfig(), "")
-    with contextlib.closing(up._remote_access._authority):
+    up._role._remote_access = RemoteDeviceAccess(tmp_path, "127.0.0.1", StackConfig(), "")
+    with contextlib.closing(up._role._remote_access._authority):
         with contextlib.closing(sqlite3.connect(tmp_path / "ca" / DATABASE)) as database:
             database.execute("DROP TABLE folders")
-        up._poll_address()
-        up._poll_address()
+        up._role.poll()
+        up._role.poll()
     assert out.getvalue().count("warning: the broker's certificate cannot be updated") == 1
 
 
