@@ -97,15 +97,15 @@ def read_cluster(directory: Path) -> Cluster | None:
     return Cluster(directory, own_name, hosts) if any(host.name != own_name for host in hosts) else None
 
 
-def require_first_host(directory: Path, command: str) -> None:
-    """Raise StopError if the data folder is that of a further host, on which `edgewater COMMAND` must not run."""
+def require_first_host(directory: Path) -> None:
+    """Raise StopError if the data folder is that of a further host of a cluster, and name the first."""
     name = read_host_name(directory)
     if name == FIRST_HOST:
         return
 
     cluster = read_cluster(directory)
-    address = "" if cluster is None else f" ({cluster.hosts[0].broker.rpartition(':')[0]})"
-    raise StopError(f"this is host:{name} of a cluster; run `edgewater {command}` on the first host{address}")
+    address = "" if cluster is None else f", {cluster.hosts[0].broker.rpartition(':')[0]}"
+    raise StopError(f"this is host:{name} of a cluster; run this command on the first host{address}")
 
 
 def get_cluster() -> Cluster | None:

@@ -24,9 +24,11 @@ from lake.transaction_log.identity import has_transactions, open_storage, read_i
 from stream_jobs.cluster_hosts import read_cluster
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
+from stream_jobs.project.lake_digests import DIGESTS_POSITION
 
 __all__ = ["drop_stored_messages", "find_surviving_lake"]
 
+_PROBE_RETRY_S = 3.0
 _FIRST_HOST_PRODUCER = re.compile(r"mapping\.[^.]+\.\d+")
 """The producer names of a further host also have the name of that host."""
 
@@ -37,7 +39,7 @@ def find_surviving_lake(backup: Path, manifest: Manifest, target: str) -> str:
     Raise StopError if that cannot be found out, or the bucket has a lake that the cluster cannot continue with.
     """
     location = target or manifest.lake
-    if not is_url(location) or read_cluster(backup) is None:
+    if not is_url(location) or (read_cluster(backup) is None and not _has_grown_since(manifest, location)):
         return ""
 
     advice = "to restore the backup's tables instead, name an empty location with --lake"
@@ -58,6 +60,20 @@ def find_surviving_lake(backup: Path, manifest: Manifest, target: str) -> str:
     if transaction < manifest.transaction:
         raise StopError(f"there is already a lake at {location}, and it is older than the backup; {advice}")
     return location
+
+
+def _has_grown_since(manifest: Manifest, location: str) -> bool:
+    """Return True if hosts have joined a single machine after its backup. Only a cluster stores digests in its lake."""
+    if not manifest.lake_id or "log" in manifest.folders:
+        return False
+    try:
+        identity = read_identity(open_storage(location, _PROBE_RETRY_S))
+        if identity is None or identity.lake_id != manifest.lake_id:
+            return False
+        with open_commits(location) as commits:
+            return any(name == DIGESTS_POSITION for name, _ in commits.list_positions())
+    except EdgewaterError:
+        return False  # A single machine is restored without its bucket. The command says what to do if it has grown.
 
 
 def drop_stored_messages(directory: Path, lake: str, backup_at_s: float, warn: Callable[[str], None]) -> None:

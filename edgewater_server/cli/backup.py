@@ -111,7 +111,7 @@ def _back_up(arguments: argparse.Namespace) -> int:
     if arguments.verify:
         return _verify(arguments)
     started_s = time.monotonic()
-    require_first_host(arguments.dir, "backup")
+    require_first_host(arguments.dir)
     check_not_restoring(arguments.dir)
     _check_data_folder(arguments.dir)
     backup = back_up(arguments.dir, get_lake_location(arguments.dir), arguments.folder, _warn)
@@ -172,7 +172,9 @@ def _restore(arguments: argparse.Namespace) -> int:
     manifest = restored.manifest
     is_cluster = read_cluster(arguments.dir) is not None
     # Hosts may have joined such a stack after its backup.
-    may_have_hosts = is_cluster or (is_url(manifest.lake) and "log" not in manifest.folders)
+    may_have_hosts = (
+        is_cluster or bool(restored.surviving_lake) or (is_url(manifest.lake) and "log" not in manifest.folders)
+    )
 
     if restored.surviving_lake:
         print(

@@ -25,8 +25,9 @@ from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
 from edgewater_server.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
 from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
+from stream_jobs.cluster_hosts import require_first_host
 
-from .ca_hosts import check_first_host, enroll_host, report_outdated_hosts, retire_host
+from .ca_hosts import enroll_host, report_outdated_hosts, retire_host
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
@@ -208,7 +209,7 @@ def _open_authority(directory: Path) -> CertificateAuthority:
 
 def _refuse_on_further_host(directory: Path) -> None:
     if not directory.exists():
-        check_first_host(_find_stack_ca(directory).parent)
+        require_first_host(_find_stack_ca(directory).parent)
 
 
 def _init(arguments: argparse.Namespace) -> int:

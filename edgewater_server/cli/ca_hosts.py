@@ -14,28 +14,17 @@ from edgewater.status.services import UpStatus
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import HOST_PREFIX
-from stream_jobs.cluster_hosts import FIRST_HOST, read_cluster, read_host_name
+from stream_jobs.cluster_hosts import FIRST_HOST
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
 
-__all__ = ["check_first_host", "enroll_host", "report_outdated_hosts", "retire_host"]
+__all__ = ["enroll_host", "report_outdated_hosts", "retire_host"]
 
 _LINE_LIFE_MAX_S = 3600
 _FETCH_TIMEOUT_S = 15.0
 """Longer than the interval at which the hosts fetch."""
 _POLL_INTERVAL_S = 0.2
-
-
-def check_first_host(stack_directory: Path) -> None:
-    """Raise StopError if the data folder is that of a further host."""
-    name = read_host_name(stack_directory)
-    if name == FIRST_HOST:
-        return
-
-    cluster = read_cluster(stack_directory)
-    address = f", {cluster.hosts[0].broker.rpartition(':')[0]}" if cluster else ""
-    raise StopError(f"this is {HOST_PREFIX}{name} of a cluster, and has no CA; run this on the first host{address}")
 
 
 def enroll_host(arguments: argparse.Namespace, ca_directory: Path, life_s: int) -> int:

@@ -182,7 +182,7 @@ def _manage_user(arguments: argparse.Namespace) -> int:
     """Run `console password`, `console limit` or `console revoke`."""
     from stream_jobs.cluster_hosts import require_first_host
 
-    require_first_host(arguments.dir, f"console {arguments.what}")
+    require_first_host(arguments.dir)
     name = arguments.name
     if not name:
         raise SettingsError(f"the user name is missing: edgewater console {arguments.what} NAME")

@@ -57,7 +57,7 @@ def add_lifecycle_commands(commands: Any) -> None:
 def _remove(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
 
-    require_first_host(arguments.dir, "devices remove")
+    require_first_host(arguments.dir)
     device = check_device_or_child(arguments.device)
     gateway = get_gateway(device)
     authority = None if gateway else _open_authority(arguments)
@@ -78,7 +78,7 @@ def _replace(arguments: argparse.Namespace) -> int:
     from edgewater_server.status.expectations import change_registry
     from lake.devices.registry import read_registry
 
-    require_first_host(arguments.dir, "devices replace")
+    require_first_host(arguments.dir)
     device = check_device_or_child(arguments.device)
     if gateway := get_gateway(device):
         raise RejectError(

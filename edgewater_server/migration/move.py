@@ -47,7 +47,7 @@ __all__ = ["migrate"]
 
 def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
     """Move what is left to move. Raise StopError if the stack runs, or a target or a job cannot be used."""
-    require_first_host(options.directory, "migrate")
+    require_first_host(options.directory)
     options = classify_files(options)
     configuration = StackConfig(options.config)
     configuration.check()

@@ -37,7 +37,7 @@ from .digests import (
     write_digests,
 )
 
-__all__ = ["ProjectWatch", "guard_job", "store_own_digests"]
+__all__ = ["DIGESTS_POSITION", "ProjectWatch", "guard_job", "store_own_digests"]
 
 _log = logging.getLogger("edgewater.worker")
 

@@ -24,9 +24,11 @@ from edgewater_server.mqtt_broker.wire.incoming import Message
 from edgewater_server.site.manifest import MANIFEST, read_manifest, write_manifest
 from edgewater_server.stack.last_run import LastRun
 from lake.commits import open_commits
+from lake.snapshots.progress import ProgressStore
 from lake.stores import object_store
 from lake.tables.staging import PositionUpdate
 from stream_jobs.cluster_hosts import HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.project.lake_digests import DIGESTS_POSITION
 from tests.support.data.backups import DATA, Command, back_up, run_command
 from tests.support.data.lake_rows import landed_rows, readings
 from tests.support.services.moto_server import Moto
@@ -57,7 +59,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 )
 def test_further_host_refuses_and_names_the_first(run: Command, command: str) -> None:
     (DATA / HOST_NAME_FILE).write_text("b\n")
-    with pytest.raises(StopError, match=r"this is host:b .* on the first host \(a\.example\)"):
+    with pytest.raises(StopError, match=r"this is host:b .* on the first host, a\.example"):
         run(*command.split())
 
 
@@ -165,3 +167,17 @@ def test_restore_tells_an_empty_bucket_from_an_unreachable_one_and_from_other_la
     write_manifest(backup, manifest)
     assert "run `edgewater migrate`" in run("restore", backup, "--dir", "new").out
     assert landed_rows(Path("new/lake")) == 4
+
+
+@pytest.mark.extended
+def test_backup_of_one_machine_restores_its_tables_unless_hosts_have_joined_since(run: Command, lake: str) -> None:
+    (DATA / HOSTS_FILE).unlink()
+    backup = back_up(run)
+    assert "remove [worker] lake" in run("restore", backup, "--dir", "alone").out
+    assert landed_rows(Path("alone/lake")) == 1
+
+    with open_commits(lake) as commits:
+        store = ProgressStore(commits.storage, commits.list_positions())
+        commits.write({}, [store.update_state(DIGESTS_POSITION, 0, b"digests")])
+    assert "- joined hosts" in run("restore", backup, "--dir", "grown").out
+    assert not Path("grown/lake").exists()
