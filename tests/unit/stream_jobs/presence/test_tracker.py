@@ -193,6 +193,18 @@ def test_device_that_does_not_return_after_a_restart_becomes_silent() -> None:
         PresenceTracker(100).load_previous(nonsense, start_us)
 
 
+def test_count_of_rows_continues_after_a_takeover_but_not_from_a_status_file() -> None:
+    before, successor, restarted = (PresenceTracker(10) for _ in range(3))
+    before.track_changes()
+    before.record_batch("door", 1, 40, 0)
+    before.record_batch("window", 1, 50, 0)
+    successor.record_batch("window", 2, 1, 0)
+    successor.take_over(before.take_records(2, only_changed=False), 2)
+    restarted.load_previous(before.status_fields(2), 2)
+    assert {entry["device"]: entry["rows"] for entry in successor.list_all()} == {"door": 40, "window": 50}
+    assert [entry.get("rows", 0) for entry in restarted.list_all()] == [0, 0]
+
+
 def test_agent_stays_silent_for_120_days_and_across_a_restart_but_a_mapped_device_expires() -> None:
     devices = PresenceTracker(10)
     for time_us in range(0, 60_000_000, 10_000_000):
