@@ -24,6 +24,7 @@ from edgewater.system.clock import SystemClock
 from edgewater.system.processes.background_threads import start_thread_without_signals
 from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater_server.alarms.definition.rules_file import RulesFile
+from edgewater_server.alarms.delivery.destinations import discard_destinations
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Ownership, Role
 from edgewater_server.status.cluster_source import is_directory_of_up
@@ -34,6 +35,7 @@ from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
+from stream_jobs.shared_status.host_records import find_cluster_host
 from stream_jobs.shared_status.stack_id import get_stack_id
 
 from .lake_outage import LakeOutageNotifier
@@ -204,6 +206,8 @@ class _AlarmProcess:
             if role is Role.OWNER:
                 if has_stood_by:
                     _log.info("this service takes over the alarms")
+                    if find_cluster_host():
+                        discard_destinations(self._directory)
                 return True
             if role is Role.STANDBY and not has_stood_by:
                 _log.info("another service runs the alarms; this one stands by")

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from edgewater.errors import StopError
 from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.toml_file import TomlFile
+from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.coverage import measure_coverage
@@ -19,6 +22,7 @@ from edgewater_server.alarms.rule_watch import read_presence
 from lake.commits import open_commits
 from lake.names.checker import check_names
 from lake.names.references import Kind, list_queryable_tables
+from stream_jobs.cluster_hosts import read_cluster
 
 from .findings import Findings
 
@@ -42,6 +46,9 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
     findings.warnings += _describe_missed_words(file, rules)
     findings.add(_check_chat_urls(file, rules))
+    with contextlib.suppress(StopError):  # `check_project` reports a damaged list of hosts.
+        if read_cluster(directory) is not None:
+            findings.warnings += _describe_local_receivers(file, rules)
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
     if lake is not None and (rules.alarms or rules.results):
@@ -69,6 +76,30 @@ def _check_chat_urls(file: Path, rules: AlarmConfig) -> Findings:
                     "messages again; write a list with one URL for each target"
                 )
     return findings
+
+
+def _describe_local_receivers(file: Path, rules: AlarmConfig) -> list[str]:
+    warnings = []
+    for name, receiver in rules.receivers.items():
+        addresses = [*receiver.server.split(","), receiver.mail.get("server", "")]
+        if receiver.kind in ("http", "chat"):
+            addresses += receiver.places
+
+        if receiver.kind == "file" or any(map(_is_loopback_address, addresses)):
+            place = "a file" if receiver.kind == "file" else "a loopback address"
+            warnings.append(
+                f"{TomlFile.read(file).location('to', name)}: receiver {name} has {place}, so its messages go to "
+                "whichever host of the cluster runs the alarms; use an address that is the same from every host"
+            )
+    return warnings
+
+
+def _is_loopback_address(address: str) -> bool:
+    """A secret that holds an address is not looked up."""
+    try:
+        return is_loopback(urlsplit(address.strip() if "://" in address else f"//{address.strip()}").hostname or "")
+    except ValueError:
+        return False
 
 
 def _describe_missed_words(file: Path, rules: AlarmConfig) -> list[str]:

@@ -34,6 +34,7 @@ __all__ = [
     "Destination",
     "DestinationBook",
     "decode_schedule",
+    "discard_destinations",
     "encode_schedule",
     "get_address",
     "split_receiver",
@@ -95,6 +96,14 @@ def decode_schedule(_: type, value: Any) -> WeeklySchedule:
     """Reverse `encode_schedule()`. This is msgspec's `dec_hook`."""
     texts, zone = value
     return WeeklySchedule(texts, load_zone(zone))
+
+
+def discard_destinations(directory: Path) -> None:
+    """Delete the file of an earlier term, since another host's service may have given its labels to other addresses."""
+    try:
+        (directory / DESTINATIONS_FILE).unlink(missing_ok=True)
+    except OSError as error:
+        _log.warning("%s may be outdated, and cannot be deleted: %s", directory / DESTINATIONS_FILE, error.strerror)
 
 
 class DestinationBook:

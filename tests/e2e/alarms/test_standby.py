@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,12 +12,13 @@ from typing import Any
 
 import pytest
 
-from edgewater_server.alarms.standby.group_ownership import GroupOwnership
+from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka_client import ensure_topics
 from stream_jobs.kafka_connection import KafkaConnection
+from tests.support.faults.link_proxy import LinkProxy
 from tests.support.forked import run
 from tests.support.ports import free_port
 from tests.support.processes import edgewater
@@ -91,6 +93,31 @@ def test_owner_that_was_paused_stands_by_when_it_returns(log: LogServer, tmp_pat
         until(lambda: "this one stands by" in first.tail(), what="the former owner to join again")
         alarms.raise_alarm("pump-2")
         alarms.wait_for_state(second, "running")
+        assert alarms.list_notified() == ["pump-1", "pump-2"]
+
+
+@pytest.mark.extended
+def test_owner_that_is_cut_from_the_log_is_fenced_once_and_stands_by(log: LogServer, tmp_path: Path) -> None:
+    with (
+        LinkProxy("127.0.0.2", log.port, "127.0.0.1", log.port, replaced=(b"127.0.0.1", b"127.0.0.2")) as link,
+        alarm_services(tmp_path, log.bootstrap) as alarms,
+    ):
+        first = alarms.start("alarms-1", "running", EDGEWATER_KAFKA_CLIENT__BOOTSTRAP_SERVERS=f"127.0.0.2:{log.port}")
+        second = alarms.start("alarms-2", "standby")
+        link.half_open(600, 1.0, random.Random(0))
+        alarms.wait_for_state(second, "running")
+        alarms.wait_for_state(first, "standby")
+
+        # A service that had never been fenced would have made itself the owner by then.
+        overdue_at = first.ready()["at"] + JOIN_TIMEOUT_S + 10
+        until(lambda: first.ready()["at"] > overdue_at, what="the time for joining to pass")
+        alarms.raise_alarm("pump-1")
+        alarms.wait_until_stored()
+        assert (first.ready()["state"], "stands back" in second.tail()) == ("standby", False)
+
+        link.end_half_open()
+        second.kill()
+        alarms.raise_alarm("pump-2")
         assert alarms.list_notified() == ["pump-1", "pump-2"]
 
 

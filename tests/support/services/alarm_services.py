@@ -34,12 +34,13 @@ class AlarmServices:
         if bootstrap_servers:
             self.environment["EDGEWATER_KAFKA_CLIENT__BOOTSTRAP_SERVERS"] = bootstrap_servers
 
-    def start(self, name: str, state: str) -> Product:
+    def start(self, name: str, state: str, **environment: str) -> Product:
         """Start a service, and wait until it is in `state`."""
         home = self._directory / name if self._is_cluster else self._directory
         command = edgewater("alarms", "run", "--name", name, "--config", self.rules_file, "--dir", home)
         command += ["--run-dir", str(home / "run")]
-        service = self._exits.enter_context(Product(home / "run", name, command, environment=self.environment))
+        environment = self.environment | environment
+        service = self._exits.enter_context(Product(home / "run", name, command, environment=environment))
         self.wait_for_state(service, state)
         return service
 
