@@ -8,17 +8,26 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 from edgewater.limits import DISK_RECOVERY_MB
+from edgewater.status.services import LowDiskEntry
 from edgewater.status.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_size
 from lake.stores.object_store_url import is_url
 
-__all__ = ["IGNORED_VARIABLE", "RESERVE_FILE", "DiskSpace", "advise_on_full_disk", "describe_disk", "measure_disks"]
+__all__ = [
+    "IGNORED_VARIABLE",
+    "RESERVE_FILE",
+    "DiskSpace",
+    "advise_on_full_disk",
+    "describe_disk",
+    "list_low_disks",
+    "measure_disks",
+]
 
 Content = Literal["stack", "lake", "log"]
 
@@ -110,6 +119,14 @@ def _measure_disk(contents: Mapping[Content, Path], reserve: str) -> DiskSpace |
     free_bytes = stats.f_bavail * stats.f_frsize if has_inodes else 0
     used_bytes = (stats.f_blocks - stats.f_bfree) * stats.f_frsize
     return DiskSpace(str(folder), free_bytes, used_bytes, tuple(contents), reserve)
+
+
+def list_low_disks(disks: Iterable[DiskSpace]) -> list[LowDiskEntry]:
+    return [
+        LowDiskEntry(holds=disk.holds[0], text=describe_disk(disk), is_critical=disk.is_critical)
+        for disk in disks
+        if disk.is_low
+    ]
 
 
 def describe_disk(disk: DiskSpace) -> str:

@@ -63,7 +63,11 @@ class StackObservation:
     @property
     def up_name(self) -> str:
         """The name of the status of the directory's own `up`."""
-        return next((qualify_name("up", host.name) for host in self.hosts if host.is_own), "up")
+        return self.qualify_name("up")
+
+    def qualify_name(self, name: str) -> str:
+        """Return the name by which all hosts know something of the directory's own host."""
+        return next((qualify_name(name, host.name) for host in self.hosts if host.is_own), name)
 
     def get_remote_service(self, name: str) -> RemoteService | None:
         return None if self.cluster is None else self.cluster.services.get(name)

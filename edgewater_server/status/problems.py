@@ -80,9 +80,10 @@ def _may_be_moving(device: DeviceStats, document: StatusReport) -> bool:
 def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport) -> Iterator[Condition]:
     """Yield one problem for each of `devices` that has any. A local agent reports its functions as a service."""
     local_devices = {function["device"] for function in document["functions"]}
+    away_devices = {name for host in document["hosts"] if host["state"] != "running" for name in host["local_devices"]}
     for device in devices:
-        if device["silent"] and _may_be_moving(device, document):
-            continue
+        if device["device"] in away_devices or (device["silent"] and _may_be_moving(device, document)):
+            continue  # Its host is the problem.
         if device["silent"] and device["seen_at"] is not None:
             text = f"is silent: it was last seen {format_duration(document['at'] - device['seen_at'])} ago"
             text += f", and usually sends every {format_duration(device['usual_s'])}" if device["usual_s"] else ""

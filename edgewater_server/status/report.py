@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 from edgewater.settings.unmatched_names import WARNINGS_MAX
+from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.brokers import MqttStatus
 from edgewater.status.conditions import Condition
@@ -192,6 +193,9 @@ def _describe_hosts(observation: StackObservation) -> list[HostEntry]:
             "broker": host.entry.broker,
             "heard_at": host.heard_at,
             "is_own": host.is_own,
+            "local_devices": [
+                service.status.device for service in host.services.values() if isinstance(service.status, AgentStatus)
+            ],
         }
         for host in observation.hosts
     ]

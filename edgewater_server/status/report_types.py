@@ -61,6 +61,8 @@ class HostEntry(TypedDict):
     broker: str
     heard_at: float | None
     is_own: bool
+    local_devices: list[str]
+    """The devices whose agents its `up` runs."""
 
 
 class ProcessStatus(TypedDict):

@@ -11,9 +11,11 @@ from edgewater.status.base import Status, UnmatchedNameEntry
 from edgewater.status.conditions import Condition, make_warning
 from edgewater.status.ingest import SourceStatus
 from edgewater.status.jobs import WorkerStatus
+from edgewater.status.services import LowDiskEntry, UpStatus
+from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.kafka_connection import format_unreported_warning
 
-from .disk_space import describe_disk
+from .disk_space import list_low_disks
 from .observation import StackObservation
 from .report_types import ProcessStatus
 from .service_health import find_full_status_disk
@@ -83,8 +85,17 @@ def find_disk_warnings(observation: StackObservation, processes: list[ProcessSta
     """
     is_stale = any(process["state"] == "stale" for process in processes)
     reported_as_problem = find_full_status_disk(observation) if is_stale else None
-    for disk in observation.disks:
-        if disk.is_low and disk != reported_as_problem:
-            # The key stays the same as the disk fills, also in the problem that replaces this alert.
-            version = "critical" if disk.is_critical else "low"
-            yield make_warning("", "disk", disk.holds[0], describe_disk(disk), "alert", cause="full", version=version)
+    own = list_low_disks(disk for disk in observation.disks if disk != reported_as_problem)
+    if not observation.hosts:
+        yield from (_make_disk_alert(disk, disk["holds"], disk["text"]) for disk in own)
+
+    for host in observation.hosts:
+        up = observation.get_status(qualify_name("up", host.name), UpStatus) or UpStatus()
+        for disk in own if host.is_own else up.low_disks or ():
+            yield _make_disk_alert(disk, qualify_name(disk["holds"], host.name), f"host {host.name}: {disk['text']}")
+
+
+def _make_disk_alert(disk: LowDiskEntry, name: str, text: str) -> Condition:
+    # The key stays the same as the disk fills, also in the problem that replaces this alert.
+    version = "critical" if disk["is_critical"] else "low"
+    return make_warning("", "disk", name, text, "alert", cause="full", version=version)

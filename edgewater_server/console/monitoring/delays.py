@@ -16,6 +16,7 @@ from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report_types import ProblemEntry, StatusReport
+from stream_jobs.cluster_hosts import FIRST_HOST, qualify_name
 
 __all__ = ["NOT_RUNNING", "Delay", "affects_job", "list_delays", "list_job_delays"]
 
@@ -23,7 +24,7 @@ LAG_MAX_S = 30.0
 BACKLOG_BATCHES_MAX = 10
 """A device that is up to date has some seconds of batches that wait for their acknowledgement. For a fast one that is
 more than this, so a page mentions a backlog only if the device's values are old too."""
-_DELAYING_KINDS = ("service", "disk", "step", "table")
+_DELAYING_KINDS = ("service", "disk", "link", "step", "table")
 _DEFAULT_JOB = "readings"
 
 
@@ -94,7 +95,8 @@ def _list_job_services(observation: StackObservation) -> set[str]:
 
     # A worker that is starting has not reported its job yet, but `up` names it after the job's file.
     for stack in observation.select(UpStatus).values():
-        names.update(service["name"] for service in stack.services if service["name"].startswith("worker-"))
+        workers = [service["name"] for service in stack.services if service["name"].startswith("worker-")]
+        names.update(qualify_name(name, stack.host_name or FIRST_HOST) for name in workers)
     return names
 
 

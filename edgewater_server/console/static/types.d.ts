@@ -37,6 +37,13 @@ declare namespace Api {
     job: boolean;
     since: number | null;
   }
+  interface Host {
+    name: string;
+    state: string;
+    release: string;
+    broker: string;
+    heard_at: number | null;
+  }
   interface Service {
     name: string;
     state: string;
@@ -78,6 +85,8 @@ declare namespace Api {
     >;
     log: Flow;
     lake: Flow & { behind: number; fresh_s: number | null; dead_letters: number | null };
+    /** The hosts of a cluster. A limited viewer does not get these. */
+    hosts?: Host[];
     parts: Service[];
     places: { name: string; place: string }[];
     alarms: ServiceAlert[];

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import dataclasses
 from pathlib import Path
 
 import pytest
 
 from edgewater_server.console.monitoring.prometheus import format_metrics
+from edgewater_server.status.disk_space import DiskSpace, list_low_disks
+from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
 from stream_jobs.cluster_hosts import Host
+from stream_jobs.presence.tracker import PresenceRecord
 from tests.support.fakes.cluster_hosts import FakeHost, start_hosts
 from tests.support.fakes.status_topic import FakeCluster
 
@@ -136,3 +140,27 @@ def test_host_without_contact_with_the_ca_is_named_after_a_grace(cluster: FakeCl
     assert unreachable.startswith("host b cannot reach the CA")
     assert unreachable.endswith("timed out")
     assert behind.startswith("host c has not fetched the CA's last change")
+
+
+def test_low_disk_of_a_host_has_the_same_key_everywhere(cluster: FakeCluster) -> None:
+    first, b, _ = start_hosts(cluster)
+    disks = (DiskSpace("data", 10**9, 10**11),)
+    b.services["up"].fields["low_disks"] = list_low_disks(disks)
+    cluster.run(2)
+    for observation in (first.observe(), dataclasses.replace(b.observe(), disks=disks)):
+        (alert,) = build_status_report(observation, None)["conditions"]
+        assert (alert["key"], alert["text"][:24]) == ("disk:stack.b:full", "host b: the disk of data")
+
+
+def test_devices_of_a_lost_host_get_a_minute_to_move_and_its_own_agent_is_no_problem(cluster: FakeCluster) -> None:
+    first, b, _ = start_hosts(cluster)
+    marks = {"stack_id": "stack-first", "cluster_host": "first"}
+    first.services["agent-pi"] = cluster.start("agent-pi", kind="agent", device="pi", **marks)
+    seen_us = round(cluster.now_s * 1e6)
+    first.kill()
+    b.take_over_all()
+    cluster.run(40)
+    b.services["bridge"].list_devices([PresenceRecord(name, seen_us, 1, 1000, silent=True) for name in ("pi", "pump")])
+    assert watch(cluster, [b], 15) == [["host:first:away"]]
+    cluster.run(10)
+    assert b.list_problem_keys() == ["host:first:away", "device:pump:silent"]

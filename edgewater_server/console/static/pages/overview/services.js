@@ -93,6 +93,18 @@ const SERVICE_COLUMNS = [
   },
 ];
 
+/** @type {Column<Api.Host>[]} */
+const HOST_COLUMNS = [
+  { heading: "Host", slot: "top-left", cell: (host) => safeText(host.name) },
+  {
+    heading: "State",
+    slot: "bottom-left",
+    cell: ({ state }) => html`<span class=${state === "running" ? "" : "bad"}>${state}</span>`,
+  },
+  { heading: "Last heard", slot: "top-right", isNumber: true, cell: (host) => moment(host.heard_at) },
+  { heading: "Release", slot: "bottom-right", isNumber: true, cell: (host) => safeText(host.release) },
+];
+
 /** @type {Column<Api.ServiceAlert>[]} */
 const ALERT_COLUMNS = [
   { heading: "Alert", slot: "top-left", cell: (alert) => safeText(alert.text) },
@@ -101,7 +113,7 @@ const ALERT_COLUMNS = [
 ];
 
 /** @param {{ overview: Api.Overview }} props */
-export function Services({ overview: { alarms: alerts, parts, places } }) {
+export function Services({ overview: { alarms: alerts, hosts = [], parts, places } }) {
   const addresses = places.map(({ name, place }) => html`<dt>${name}</dt><dd><code>${safeText(place)}</code></dd>`);
   const alertSection = html`
     <section id="alerts">
@@ -109,8 +121,15 @@ export function Services({ overview: { alarms: alerts, parts, places } }) {
       <${Table} label="Service alerts" columns=${ALERT_COLUMNS} rows=${alerts} />
     </section>
   `;
+  const hostSection = html`
+    <section id="hosts">
+      <h2>Hosts</h2>
+      <${Table} label="Hosts" columns=${HOST_COLUMNS} rows=${hosts} />
+    </section>
+  `;
   return html`
     ${alerts.length > 0 && alertSection}
+    ${hosts.length > 0 && hostSection}
     <div class="split">
       <section id="parts">
         <h2>Services</h2>
