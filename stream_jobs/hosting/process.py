@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from lake.maintenance.scheduler import Maintenance
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.hosting.host import OwnEngine
+    from stream_jobs.hosting.tombstone_copier import TombstoneCopier
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
     from stream_jobs.project.lake_digests import ProjectWatch
@@ -429,7 +430,7 @@ class _WorkerProcess:
             maintenance = self._start_maintenance(commits, group_lake, project, service.raise_alert)
 
         if job.is_default:
-            for watch in (views, stopped_jobs, clock_watch, project):
+            for watch in (views, stopped_jobs, clock_watch, project, self._make_copier(commits, service)):
                 watch.start()
                 self._closers.append(watch.close)
             launcher = EngineLauncher(settings, commits, lambda: source.slots)
@@ -439,6 +440,11 @@ class _WorkerProcess:
             engine = _start_job_engine(commits, settings, job, self._job_id)
             self._last_closers.append(engine.close)
         return service, source, sink
+
+    def _make_copier(self, commits: Commits, service: WorkerService) -> TombstoneCopier:
+        from stream_jobs.hosting.tombstone_copier import TombstoneCopier
+
+        return TombstoneCopier(commits, Path(self._settings.run_dir), service.raise_alert)
 
     def _copy_job_with_id(self) -> Job:
         """Return the job under its first name, which consumer positions and dead letters keep after `jobs rename`."""

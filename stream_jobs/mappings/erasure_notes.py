@@ -2,23 +2,49 @@
 
 The lake's tombstones go by the time at which the log received a row, and a journaled message gets there later. Only a
 mapping can tell a message's device. So `devices erase` leaves a note beside the journals, with the device and the time.
+
+In a cluster, each host's worker also copies the lake's tombstones into the notes (`hosting/tombstone_copier.py`). The
+mapping service asks for a fresh copy with an empty file in the run folder, which the worker deletes when it is done.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from edgewater.errors import StopError
 from edgewater.system.files.durable_folders import sync_folder
 from edgewater.system.files.file_versions import FileVersion, file_version
 
-__all__ = ["ErasureNotes", "noting_erasure"]
+__all__ = ["ErasureNote", "ErasureNotes", "list_copy_requests", "noting_erasure", "request_copy"]
 
 _FILE = "erased-devices"
+_REQUEST_PREFIX = "tombstones-wanted-"
+
+
+class ErasureNote(NamedTuple):
+    device: str
+    time_us: int
+    is_copy: bool
+    """A copy of a tombstone may be written long after its time."""
+
+
+def request_copy(run_dir: Path) -> Path:
+    """Replace any earlier request with a new one, and return its file. Raise OSError if that fails."""
+    for earlier in list_copy_requests(run_dir):
+        earlier.unlink(missing_ok=True)
+    request = run_dir / f"{_REQUEST_PREFIX}{secrets.token_hex(8)}"
+    request.touch()
+    return request
+
+
+def list_copy_requests(run_dir: Path) -> list[Path]:
+    return list(run_dir.glob(f"{_REQUEST_PREFIX}*"))
 
 
 @contextlib.contextmanager
@@ -33,16 +59,19 @@ def _append_note(folder: Path, device: str) -> None:
     if not folder.is_dir():
         return  # There is no journal that could bring rows back.
     try:
-        with (folder / _FILE).open("a", encoding="utf-8") as file:
-            # The first line break ends a line that a full disk has cut short.
-            file.write(f"\n{time.time_ns() // 1000} {device} erased\n")
-            file.flush()
-            os.fsync(file.fileno())
-        sync_folder(folder)
+        _append_lines(folder, f"{time.time_ns() // 1000} {device} erased\n")
     except OSError as error:
         raise StopError(
             f"cannot write {folder / _FILE}: {error.strerror}; fix that, and erase {device} again"
         ) from None
+
+
+def _append_lines(folder: Path, lines: str) -> None:
+    with (folder / _FILE).open("a", encoding="utf-8") as file:
+        file.write(f"\n{lines}")  # The first line break ends a line that a full disk has cut short.
+        file.flush()
+        os.fsync(file.fileno())
+    sync_folder(folder)
 
 
 class ErasureNotes:
@@ -51,7 +80,7 @@ class ErasureNotes:
         self._version: FileVersion = None
         self._erased_at_us: dict[str, int] = {}
         self._latest_us = 0
-        self._notes: list[tuple[str, int]] = []
+        self._notes: list[ErasureNote] = []
         self.last_note_us = 0
         """The time in the file's last note, which identifies that note."""
 
@@ -69,20 +98,32 @@ class ErasureNotes:
         self._notes = []
         for line in lines:
             match line.split():
-                case [time_us, device, "erased"] if time_us.isdecimal():
+                case [time_us, device, "erased" | "copied" as origin] if time_us.isdecimal():
                     self.last_note_us = int(time_us)
-                    self._notes.append((device, self.last_note_us))
-        self._erased_at_us.update(self._notes)
+                    self._notes.append(ErasureNote(device, self.last_note_us, is_copy=origin == "copied"))
+        self._erased_at_us.update((note.device, note.time_us) for note in self._notes)
         self._latest_us = max(self._erased_at_us.values(), default=0)
 
-    def list_noted_after(self, note_us: int) -> set[str]:
-        """Return the devices of the notes that follow an earlier `last_note_us`, even if the clock has gone back."""
-        devices = set()
-        for device, time_us in reversed(self._notes):
-            if time_us == note_us:
+    def copy_tombstones(self, tombstones: Mapping[str, int]) -> None:
+        """Add a note for each tombstone that is newer than its device's note. Raise OSError or StopError on failure."""
+        self.reload()
+        lines = [
+            f"{time_us} {device} copied\n"
+            for device, time_us in tombstones.items()
+            if time_us > self._erased_at_us.get(device, 0)
+        ]
+        if lines:
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            _append_lines(self._path.parent, "".join(lines))
+
+    def list_noted_after(self, note_us: int) -> list[ErasureNote]:
+        """Return the notes that follow an earlier `last_note_us`, even if the clock has gone back."""
+        notes: list[ErasureNote] = []
+        for note in reversed(self._notes):
+            if note.time_us == note_us:
                 break
-            devices.add(device)
-        return devices
+            notes.append(note)
+        return notes[::-1]
 
     def find_erased_since(self, arrived_us: int) -> Collection[str]:
         """Return the devices that were erased after a message arrived."""

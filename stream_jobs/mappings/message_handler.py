@@ -119,6 +119,9 @@ class MappingMessageHandler:
             else:
                 items = self.decoder.decode(topic, payload, received_us)
         except DecodeError as error:
+            if erased and self.decoder.find_topic_device(topic) in erased:
+                self.counts.ignored += 1
+                return [], []
             letter = self.reject(topic, payload, str(error), received_us)
             return [], [] if letter is None else [letter]
 

@@ -32,6 +32,7 @@ from stream_jobs.mappings.writing.append_queue import EncodedRecord
 from .access import HttpAccess
 from .app import BODY_TIMEOUT_S, HttpApp
 from .counters import RequestCounters
+from .listen_host import choose_listen_host
 from .query_values import is_query_ignored, merge_query_values, reads_query_values
 from .relay import ConnectionRelay
 from .retries import NumberedLine, RetryMemory
@@ -80,7 +81,8 @@ class HttpSource(MappingSource):
         self._access = HttpAccess(settings, mappings)
         self._app = HttpApp(settings, self._access, self.queue, self._counters)
         relay = ConnectionRelay(settings.http_relay_host, self._access)
-        self.server = HttpServer(self._app, settings.http_host, settings.http_port, self._access.tls, relay)
+        host = choose_listen_host(settings.http_host)
+        self.server = HttpServer(self._app, host, settings.http_port, self._access.tls, relay)
         self.relay_address = self.server.relay_address
 
         self._retries = defaultdict[str, RetryMemory](lambda: RetryMemory(clock))

@@ -161,7 +161,11 @@ class MqttSource(MappingSource):
         """Return True if a new session must not connect yet. Its client id may be in use at the same broker."""
         if session in self._leaving or session.connection.connects:
             return False
-        return any(other.client_id == session.client_id for other in self._leaving)
+        return self._awaits_erasures(session) or any(other.client_id == session.client_id for other in self._leaving)
+
+    def _awaits_erasures(self, session: BrokerSession) -> bool:
+        outbox = self._context.outbox
+        return session.journal is not None and outbox is not None and outbox.holds_journals
 
     def is_steady(self) -> bool:
         return all(session.connection.connected for session in self.sessions)
@@ -237,6 +241,8 @@ class MqttSource(MappingSource):
             outbox.hold(pending)
             return False
 
+        if arrived_us:
+            context.collector.note_arrival(arrived_us)
         array = None
         if not (message.retained or erased):
             array = handler.handle_array(topic, message.payload, time_us, sender)
@@ -256,7 +262,8 @@ class MqttSource(MappingSource):
 
         for dead_letter in dead_letters:
             pending.left += 1
-            context.log_writer.put(EncodedRecord("", topic, dead_letter, pending))
+            subjects = {item.device for item in items} or {handler.decoder.find_topic_device(topic)}
+            context.log_writer.put(EncodedRecord("", topic, dead_letter, pending, time_us, tuple(subjects)))
 
         if not items and session.connection.connected and (request := handler.take_rebirth_request()):
             session.connection.publish_qos0(*request)
@@ -282,14 +289,17 @@ class MqttSource(MappingSource):
     # Status
 
     def is_ready(self, name: str) -> bool:
-        return any(session.state == "connected" for session in self._by_mapping[name])
+        # A journal loses nothing while it waits, so that need not delay the start of `up`.
+        return any(session.state == "connected" or self._awaits_erasures(session) for session in self._by_mapping[name])
 
     def add_to_entry(self, entry: MappingEntry) -> None:
         sessions = self._by_mapping[entry["mapping"]]
         entry["mqtt"] = combine_states([session.state for session in sessions])
         entry["unacknowledged"] = sum(len(session.acknowledgements) for session in sessions)
         for session in sessions:
-            if session.state != "connected":
+            if self._awaits_erasures(session):
+                entry["outage"] = "it waits for the log, and for its host's worker to read which devices are erased"
+            elif session.state != "connected":
                 entry["outage"] = f"it is not subscribed at the MQTT broker {session.connection.name} ({session.state})"
                 break
 

@@ -24,6 +24,7 @@ from stream_jobs.mappings.erasure_notes import ErasureNotes
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
 
+from .erasure_wait import ErasureWait
 from .files import PAGE_BYTES, OutboxFiles
 from .marks import JournalMarks
 from .records import OutboxRecord, SavedEntry, merge_chain
@@ -38,8 +39,19 @@ RETRY_INTERVAL_S = 2.0
 class Outbox:
     """The durable copy of a log writer's queue. Save only when the writer has all rows of the covered messages."""
 
-    def __init__(self, folder: Path, writer: MappingLogWriter, clock: Clock, alert: Callable[[str], None]) -> None:
-        """Give the writer what an earlier process has saved. Raise StopError if that was a later release."""
+    def __init__(
+        self,
+        folder: Path,
+        writer: MappingLogWriter,
+        clock: Clock,
+        alert: Callable[[str], None],
+        erasure_wait: ErasureWait | None = None,
+    ) -> None:
+        """Give the writer what an earlier process has saved. Raise StopError if that was a later release.
+
+        Only a host of a cluster has an `erasure_wait`.
+        """
+        self._erasure_wait = erasure_wait
         self._folder = folder
         self._writer = writer
         self._clock = clock
@@ -76,6 +88,25 @@ class Outbox:
         """`session_count` is the number of sessions with a journal. A site that never had one gets no files."""
         self._is_in_use |= session_count > 0
         self.marks.prune(session_count)
+
+    # Waiting for the erasures of a cluster
+
+    def follow_log(self, now_s: float) -> None:
+        """Call this after the writer's tick."""
+        if self._erasure_wait is not None and self._is_in_use:
+            self._erasure_wait.tick(now_s)
+
+    @property
+    def holds_journals(self) -> bool:
+        return self._erasure_wait is not None and self._erasure_wait.holds_journals
+
+    @property
+    def holds_appends(self) -> bool:
+        return self._erasure_wait is not None and self._erasure_wait.holds_appends
+
+    def note_stored(self, batch: MappedBatch) -> None:
+        if self._erasure_wait is not None:
+            self._erasure_wait.note_stored(batch.first_arrival_us)
 
     # Replayed messages
 
@@ -127,11 +158,23 @@ class Outbox:
             self._write()
 
     def _follow_erasures(self) -> None:
-        if erased := self.erasures.list_noted_after(self._last_erasure_us):
-            for batch in self._writer.queue.list_batches():
-                batch.remove_devices(erased)
-            self._needs_reset = True
+        notes = self.erasures.list_noted_after(self._last_erasure_us)
         self._last_erasure_us = self.erasures.last_note_us
+        if not notes:
+            return
+
+        letters = set()
+        for number, entry in self._writer.queue.entries.items():
+            # What a device has sent between its erasure and the copy of its tombstone stays.
+            erased = {note.device for note in notes if not note.is_copy or entry.first_arrival_us <= note.time_us}
+            if isinstance(entry, MappedBatch):
+                entry.remove_devices(erased)
+            elif entry.subjects and erased.issuperset(entry.subjects):
+                letters.add(number)
+        self._writer.drop_dead_letters(letters)
+        self._needs_reset = True
+        if self._erasure_wait is not None:
+            self._erasure_wait.report_missed({note.device: note.time_us for note in notes if note.is_copy})
 
     def _write(self) -> None:
         try:
@@ -144,7 +187,7 @@ class Outbox:
             self._retry_at_s = self._clock.monotonic_s() + RETRY_INTERVAL_S
             self._connects_at_error = self._writer.connects
             if is_new:
-                _log.warning("%s", *self.list_problems())
+                _log.warning("%s", self._describe_error())
         else:
             self._error = ""
 
@@ -194,10 +237,11 @@ class Outbox:
         return msgspec.msgpack.encode(record)
 
     def list_problems(self) -> list[str]:
-        if not self._error:
-            return []
-        text = (
+        problems = [] if self._erasure_wait is None else self._erasure_wait.list_problems()
+        return [self._describe_error(), *problems] if self._error else problems
+
+    def _describe_error(self) -> str:
+        return (
             f"cannot write the outbox in {self._folder}: {self._error}; until that is fixed, a restart may store "
             "messages of sensors twice"
         )
-        return [text]

@@ -19,17 +19,21 @@ class SavedEntry(msgspec.Struct, array_like=True, frozen=True):
 
     value: bytes
     topic: str | None = None
+    first_arrival_us: int = 0
+    subjects: tuple[str, ...] = ()
 
     @classmethod
     def from_entry(cls, entry: LogEntry) -> SavedEntry:
         if isinstance(entry, MappedBatch):
-            return cls(entry.keep_message())
-        return cls(entry.value, entry.topic)
+            return cls(entry.keep_message(), None, entry.first_arrival_us)
+        return cls(entry.value, entry.topic, entry.first_arrival_us, entry.subjects)
 
     def to_entry(self) -> LogEntry:
-        if self.topic is None:
-            return MappedBatch.from_message(self.value)
-        return EncodedRecord("", self.topic, self.value, None)
+        if self.topic is not None:
+            return EncodedRecord("", self.topic, self.value, None, self.first_arrival_us, self.subjects)
+        batch = MappedBatch.from_message(self.value)
+        batch.first_arrival_us = self.first_arrival_us
+        return batch
 
 
 class OutboxRecord(msgspec.Struct):

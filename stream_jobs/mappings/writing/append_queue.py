@@ -22,6 +22,9 @@ class EncodedRecord(NamedTuple):
     topic: str
     value: bytes
     taken: PendingMessage | None
+    first_arrival_us: int = 0
+    subjects: tuple[str, ...] = ()
+    """The devices whose data a dead letter has, as far as they are known."""
 
     @property
     def bytes(self) -> int:
@@ -95,6 +98,16 @@ class AppendQueue:
         """Forget an entry in flight, because it is durable."""
         del self._in_flight[number]
         self.bytes -= self.entries.pop(number).bytes
+
+    def discard(self, numbers: Collection[int]) -> list[LogEntry]:
+        """Forget these entries, whether or not they are in flight, and return them."""
+        self._unsent = deque(number for number in self._unsent if number not in numbers)
+        entries = []
+        for number in numbers:
+            self._in_flight.pop(number, None)
+            entries.append(self.entries.pop(number))
+            self.bytes -= entries[-1].bytes
+        return entries
 
     def requeue(self, numbers: Collection[int]) -> None:
         """Abandon any attempts for these entries, and queue them again in the original order of all entries."""

@@ -44,6 +44,8 @@ class MappedBatch:
     taken: list[PendingMessage] = field(default_factory=list)
     epoch: int = 0
     seq: int = 0
+    first_arrival_us: int = 0
+    """None of its journaled messages arrived earlier. It is 0 if that is unknown."""
     bytes: int = field(init=False)
     _message: _Encoded = b""
 
@@ -101,7 +103,7 @@ class MappedBatch:
 
     def remove_devices(self, devices: Collection[str]) -> None:
         """Remove the rows of these devices. The batch keeps its number, and its share of the bytes in flight."""
-        if not self.rows:
+        if not self.rows or not devices:
             return
         columns = wire.decode_body(self.body, self.rows)
         row_devices = decode_column_values(columns[-1]) if self.shared else [self.device] * self.rows

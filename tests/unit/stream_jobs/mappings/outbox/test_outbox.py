@@ -3,116 +3,26 @@
 from __future__ import annotations
 
 import errno
-import functools
 import random
 from contextlib import closing, suppress
-from pathlib import Path
 
 import pytest
 
 from edgewater.errors import StopError
-from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.sharding import shard_of
-from edgewater.protocol.wire import batch_body
-from edgewater.status.status_file import read_status
-from edgewater.system.clock import ManualClock
 from edgewater_server.mqtt_broker.journal import Journal, get_message_id
 from edgewater_server.mqtt_broker.wire.incoming import Message
-from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.erasure_notes import noting_erasure
 from stream_jobs.mappings.outbox import files
 from stream_jobs.mappings.outbox.marks import SPARE_MARKS
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.stack_journal import JournalAccess
-from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mqtt_client.packets import Publish, encode_arrival
-from tests.support.fakes.mapping_log import FakeLog, at_once
-from tests.support.fakes.mapping_service import get_mqtt_source
+from tests.support.fakes.outbox_site import Site
 from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
-
-URL = "mqtt://127.0.0.1:1"
 
 
 class PowerCutError(Exception):
     pass
-
-
-class Site:
-    """Each message has its number as its value. Every start replays all of `journal`, as it may after a power cut."""
-
-    def __init__(self, root):
-        self.run_dir = root / "run"
-        self.folder = root / "journal"
-        self.folder.mkdir()
-        self.log = FakeLog()
-        self.clock = ManualClock()
-        self.journal = []
-        self.count = 0
-        self.start_id = bytes(8)
-        self.service = None
-
-    def start(self, name="sensors"):
-        if self.service is not None:
-            self.service._log_writer.close()
-        settings = MappingSettings(
-            mqtt=URL, embedded_mqtt=URL, partitions=2, batch_rows_max=3, run_dir=str(self.run_dir)
-        )
-        mappings = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "{name}"\npreset = "number"')
-        writer = functools.partial(
-            MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect, submit=at_once
-        )
-        self.service = MappingService(settings, mappings, self.clock, log_writer=writer)
-        (self.session,) = get_mqtt_source(self.service).sessions
-        self.session.connection._retry_at_s = float("inf")
-
-        self.turn()
-        for message in self.journal:
-            get_mqtt_source(self.service)._on_message(self.session, message)
-
-    def publish(self, device="pump", *, qos=1, payload=None):
-        self.count += 1
-        properties = encode_arrival(self.clock.time_us(), self.count.to_bytes(8) + self.start_id if qos else b"")
-        properties = len(properties).to_bytes() + properties
-        payload = payload or b"%d" % self.count
-        message = Publish(f"sensors/{device}/count", payload, self.count * qos, qos, False, False, properties)
-        if qos:
-            self.journal.append(message)
-        get_mqtt_source(self.service)._on_message(self.session, message)
-
-    def turn(self):
-        self.clock.advance(10)
-        self.service._tick(self.clock.monotonic_s())
-        self.service._serve_turns({})
-        self.service._append_and_acknowledge()
-
-    def flush(self):
-        self.service._flush()
-        self.turn()
-
-    def settle(self):
-        for _ in range(5):
-            self.flush()
-            self.log.answer()
-        return self.list_stored()
-
-    def list_stored(self):
-        values = []
-        for header, body in self.log.list_accepted():
-            if header.rows:
-                values += [row["value"] for row in decode_rows(batch_body(header, body), header.rows)]
-        return sorted(values)
-
-    def take_acknowledged(self):
-        return list(self.session.acknowledgements.take_ready())
-
-    def read_files(self):
-        return b"".join((self.folder / name).read_bytes() for name in files.OUTBOX_FILES)
-
-    def read_alerts(self):
-        self.service._write_status("running")
-        return read_status(self.run_dir, "mapping")["alarms"]
 
 
 @pytest.fixture

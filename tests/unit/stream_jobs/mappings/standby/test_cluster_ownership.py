@@ -46,7 +46,7 @@ def membership(monkeypatch: pytest.MonkeyPatch) -> mock.Mock:
 def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, membership: mock.Mock) -> Iterator[Start]:
     services = []
 
-    def start(host: str, text: str, *, is_cluster: bool = True, site: str = "") -> MappingService:
+    def start(host: str, text: str, *, is_cluster: bool = True, **values: object) -> MappingService:
         directory = tmp_path / host
         (directory / HOSTS_FILE).parent.mkdir(parents=True, exist_ok=True)
         if is_cluster:
@@ -55,7 +55,7 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, membership: mock.Mock
             (directory / HOST_NAME_FILE).write_text(host)
         monkeypatch.setenv(DIRECTORY_VARIABLE, str(directory))
         monkeypatch.setenv(STACK_ID_VARIABLE, "a cloned machine")
-        settings = MappingSettings(mqtt=OWN_URL, embedded_mqtt=OWN_URL, run_dir=str(directory), site=site)
+        settings = MappingSettings(mqtt=OWN_URL, embedded_mqtt=OWN_URL, run_dir=str(directory), **values)
         services.append(MappingService(settings, parse_mappings(Path("m.toml"), text), joins_group=True))
         return services[-1]
 
@@ -164,3 +164,16 @@ def test_a_cluster_refuses_a_mapping_of_its_own_broker_and_another_at_a_start_an
     assert tick(service) == {"own": "owner"}
     with pytest.raises(SettingsError, match="reads both"):
         start("b", MIXED)
+
+
+def test_every_host_serves_http_and_a_further_one_replaces_the_first_hosts_address(
+    start: Start, monkeypatch: pytest.MonkeyPatch, membership: mock.Mock
+) -> None:
+    monkeypatch.setenv("TOKEN", "a-token-of-some-length")
+    text = '[[mappings]]\nname = "hook"\nhttp_token = "env:TOKEN"\ndevice = "d"\n'
+    server = mock.Mock()
+    monkeypatch.setattr("stream_jobs.mappings.http_source.server.HttpServer", server)
+    for host, address in (("first", "192.0.2.1"), ("b", "192.0.2.1"), ("b", "127.0.0.1")):
+        assert tick(start(host, text, site="plant", http_host=address, http_allow_plain=True)) == {"hook": "owner"}
+    assert [call.args[1] for call in server.call_args_list] == ["192.0.2.1", "b", "127.0.0.1"]
+    membership.assert_not_called()

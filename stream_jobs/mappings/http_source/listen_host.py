@@ -1,0 +1,36 @@
+"""Choose the address of the HTTP port. All hosts of a cluster share a project, whose `http_host` may be the first's."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import socket
+
+from stream_jobs.cluster_hosts import get_cluster
+
+__all__ = ["choose_listen_host"]
+
+_log = logging.getLogger(__name__)
+
+
+def choose_listen_host(configured: str) -> str:
+    """Return `configured`, unless this is a further host that lacks that address. It then uses its enrolled one."""
+    cluster = get_cluster()
+    if cluster is None or cluster.is_first or not _is_foreign(configured):
+        return configured
+
+    for host in cluster.hosts:
+        if host.name == cluster.own_name:
+            address = host.broker.rpartition(":")[0].strip("[]")
+            _log.info("[mapping] http_host is %s, which this host does not have; listening on %s", configured, address)
+            return address
+    return configured
+
+
+def _is_foreign(host: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL  # The server reports any other error.
+    return False
