@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from edgewater.system.shared_files import last_good_files
 from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.shared_status.stack_id import STACK_ID_VARIABLE
 from tests.e2e.mappings.test_mapping import status
@@ -27,6 +28,7 @@ def start_host(site: Site, directory: Path, config: str) -> Product:
         "--bootstrap-servers", site.log.bootstrap_servers, "--run-dir", directory, "--partitions", "2",
     )  # fmt: skip
     environment = {DIRECTORY_VARIABLE: str(directory), STACK_ID_VARIABLE: directory.name}
+    environment[last_good_files.VARIABLE] = str(directory / "last-good")
     return Product(directory, "mapping", command, environment=environment)
 
 
