@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import SettingsError, StopError
 from edgewater.status.decoding import load_status
+from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import UpStatus
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
@@ -98,6 +99,10 @@ def _check_stack(ca_directory: Path) -> None:
             "no host can join this one, because it does not listen for other machines; start `edgewater up` with "
             "--host 0.0.0.0"
         )
+    # Only the running service knows its brokers, which may come from the environment of `up`.
+    mapping = load_status(directory / "run", "mapping", MappingStatus)
+    if mapping is not None and mapping.state == "running" and mapping.cluster_refusal:
+        raise StopError(f"no host can join this one yet: {mapping.cluster_refusal}")
 
 
 def retire_host(authority: CertificateAuthority, name: str) -> None:

@@ -16,7 +16,7 @@ __all__ = ["check_cluster_mappings"]
 def check_cluster_mappings(settings_file: Path | None, directory: Path) -> None:
     """Raise SettingsError if a mapping reads both the broker of the stack in `directory` and another.
 
-    Call this before a further host is enrolled or joins. A stack that has never run is assumed to get the usual port.
+    A stack that has never run is assumed to get the usual port.
     """
     configuration = StackConfig(settings_file)
     if settings_file is None or not configuration.has_mappings:

@@ -13,7 +13,7 @@ from stream_jobs.cluster_hosts import FIRST_HOST, get_cluster, get_host_name
 from .definition.rules import Mapping
 from .stack_journal import is_same_broker
 
-__all__ = ["Placement", "is_in_cluster", "place_mapping", "refuse_mixed_brokers"]
+__all__ = ["Placement", "describe_mixed_brokers", "is_in_cluster", "place_mapping", "refuse_mixed_brokers"]
 
 
 class Placement(enum.Enum):
@@ -49,15 +49,21 @@ def place_mapping(mapping: Mapping, default_urls: str, own_url: str) -> Placemen
 
 def refuse_mixed_brokers(mappings: Iterable[Mapping], default_urls: str, own_url: str) -> None:
     """Raise SettingsError for a mapping that a cluster cannot run, because it has one owner for all its brokers."""
+    if refusal := describe_mixed_brokers(mappings, default_urls, own_url):
+        raise SettingsError(refusal)
+
+
+def describe_mixed_brokers(mappings: Iterable[Mapping], default_urls: str, own_url: str) -> str | None:
     for mapping in mappings:
         urls = _list_urls(mapping, default_urls) if mapping.uses_mqtt else ()
         others = [parse_mqtt_url(url).host_and_port for url in urls if not is_same_broker(url, own_url)]
         if 0 < len(others) < len(urls):
-            raise SettingsError(
+            return (
                 f"{mapping.place}: mapping {mapping.name} reads both Edgewater's own broker and {others[0]}, but in a "
                 f"cluster every host reads its own broker, and only one may read another; give {others[0]} a second "
                 "mapping with another name"
             )
+    return None
 
 
 def _list_urls(mapping: Mapping, default_urls: str) -> Sequence[str]:

@@ -20,7 +20,7 @@ from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.placement import is_in_cluster, refuse_mixed_brokers
+from stream_jobs.mappings.placement import describe_mixed_brokers, is_in_cluster, refuse_mixed_brokers
 from stream_jobs.mappings.source import MappingSource, Role, SourceContext, SourceInput, Turn, combine_states
 from stream_jobs.mappings.subscription_record import SubscriptionRecord
 from stream_jobs.mappings.writing.append_queue import EncodedRecord
@@ -54,6 +54,7 @@ class MqttSource(MappingSource):
         self._links = LinkChecks(context.settings)
         self._access = AccessChecks(context.settings)
         self._is_in_cluster = is_in_cluster()
+        self._cluster_refusal: str | None = None
         self._elected: Collection[str] = ()
         self._turn_bytes = 0
         self._had_capacity_at_s = context.clock.monotonic_s()
@@ -70,6 +71,10 @@ class MqttSource(MappingSource):
             get_service_context(self._context.settings.identity, MQTT_SERVICE)  # This loads the certificate.
 
     def set_handlers(self, handlers: dict[str, MappingMessageHandler], earlier_names: dict[str, str]) -> None:
+        settings = self._context.settings
+        mappings = [handler.mapping for handler in handlers.values()]
+        self._cluster_refusal = describe_mixed_brokers(mappings, settings.mqtt, settings.embedded_mqtt)
+
         running = self._by_mapping
         self.handlers = handlers
         self._by_mapping = {}
@@ -318,6 +323,7 @@ class MqttSource(MappingSource):
         states = {session.state for session in used_sessions} or {"not used"}
         status.mqtt = states.pop() if len(states) == 1 else "partly connected"
         status.mqtt_connects += sum(session.connection.connects for session in self.sessions)
+        status.cluster_refusal = self._cluster_refusal
         status.brokers = _describe_brokers(used_sessions)
         status.unread_topics = self._skipped.report(self.sessions)
         doubts = self._access.list_doubts(self._context.clock.monotonic_s())

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import EdgewaterError, StopError
+from edgewater.status.ingest import MappingStatus
 from edgewater.status.services import SupervisedService, UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.ca.sensor_passwords import add_sensor
@@ -94,6 +95,14 @@ def test_enroll_names_the_cause_of_a_refusal(first: FirstHost, run: Run) -> None
             run(f"enroll {arguments}")
 
     assert first.authority.store.execute("SELECT * FROM tokens") == []
+
+
+def test_enroll_refuses_a_host_while_a_running_mapping_cannot_run_in_a_cluster(first: FirstHost, run: Run) -> None:
+    report_up(first)
+    status = MappingStatus(state="running", cluster_refusal="mapping both reads both")
+    StatusFile(first.directory / "run", "mapping").write(status)
+    with pytest.raises(StopError, match="yet: mapping both reads both"):
+        run("enroll host:b --host b")
 
 
 def test_revoke_names_the_hosts_that_have_not_fetched_the_change(

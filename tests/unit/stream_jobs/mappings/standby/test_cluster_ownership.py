@@ -96,7 +96,9 @@ def test_each_host_reads_its_own_broker_whatever_the_site_and_only_the_first_rea
 
 
 def test_an_outside_broker_is_not_elected_until_a_host_has_joined(start: Start, membership: mock.Mock) -> None:
-    assert tick(start("first", OUTSIDE + MIXED, is_cluster=False)) == {"outside": "owner", "both": "owner"}
+    alone = start("first", OUTSIDE + MIXED, is_cluster=False)
+    assert tick(alone) == {"outside": "owner", "both": "owner"}
+    assert "mapping both reads both" in alone._sources.describe().cluster_refusal
     membership.assert_not_called()
     assert tick(start("first", OUTSIDE)) == {"outside": "undecided"}
 
