@@ -353,7 +353,7 @@ class CertificateAuthority:
 
     def _record_presented_certificate(self, presented: PresentedCertificate) -> CertificateRecord:
         """Mark the holder's older certificates as replaced, and return the record. Raise RejectError if revoked."""
-        certificate = self.store.certificate(presented.serial) or self._recover_certificate(presented)
+        certificate = self.store.certificate(presented.serial) or self.recover_certificate(presented)
         if certificate.revoked_s is not None:
             raise RejectError(
                 f"the certificate of {presented.name} was revoked on {format_utc_minute(certificate.revoked_s)}; "
@@ -372,7 +372,7 @@ class CertificateAuthority:
         )
         return certificate
 
-    def _recover_certificate(self, presented: PresentedCertificate) -> CertificateRecord:
+    def recover_certificate(self, presented: PresentedCertificate, host: str = "") -> CertificateRecord:
         """Store a certificate that was issued after the backup from which this database was restored."""
         number = next((number for number in self.trusted if self.signer(number).has_signed(presented)), None)
         if number is None:
@@ -384,7 +384,7 @@ class CertificateAuthority:
         certificate = CertificateRecord(
             presented.name, presented.serial, number, number, presented.from_s, presented.until_s, revoked_s, False
         )
-        self.store.add_certificate(certificate, presented.key, ssl.DER_cert_to_PEM_cert(presented.der))
+        self.store.add_certificate(certificate, presented.key, ssl.DER_cert_to_PEM_cert(presented.der), host)
         return certificate
 
     # Revocation

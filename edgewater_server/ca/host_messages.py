@@ -25,6 +25,7 @@ __all__ = [
     "HOST_SERVICES",
     "JOIN_PATH",
     "MACHINES",
+    "SYNC_BYTES_MAX",
     "SYNC_PATH",
     "HostRetiredError",
     "JoinGrant",
@@ -38,6 +39,8 @@ __all__ = [
 
 JOIN_PATH = "/host/join"
 SYNC_PATH = "/host/sync"
+SYNC_BYTES_MAX = 128 * 1024
+"""A request has the broker's certificate, which can name many addresses. Other requests have REQUEST_BYTES_MAX."""
 BRIDGE_SERVICE = "service:bridge"
 HOST_SERVICES = (MQTT_SERVICE, BRIDGE_SERVICE, GATEWAY_SERVICE)
 """The only services for which a further host gets certificates."""
@@ -72,10 +75,10 @@ class JoinGrant(msgspec.Struct):
 
 
 class ServiceKey(msgspec.Struct):
-    """The signing request for a service's key, and the serial number of the certificate that it has, if any."""
+    """The signing request for a service's key, and the certificate that it has, if any."""
 
     request: str
-    serial: str = ""
+    certificate: str = ""
 
 
 class SyncRequest(msgspec.Struct):

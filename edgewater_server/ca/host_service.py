@@ -11,11 +11,10 @@ from __future__ import annotations
 
 import json
 import logging
-import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
-from edgewater.errors import EdgewaterError, LimitError, RejectError
+from edgewater.errors import DecodeError, EdgewaterError, LimitError, RejectError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.tls.certificate_names import HOST_PREFIX, MQTT_SERVICE, is_host
@@ -30,12 +29,11 @@ from .host_messages import (
     HostRetiredError,
     JoinGrant,
     JoinRequest,
-    ServiceKey,
     SyncRequest,
     SyncResponse,
     hash_text,
 )
-from .x509 import PresentedCertificate, extract_request_key, parse_certificate
+from .x509 import PresentedCertificate, extract_request_key, parse_certificate, parse_pem_certificate
 
 __all__ = ["check_vacancy", "join_host", "sync_host"]
 
@@ -153,9 +151,10 @@ def sync_host(authority: CertificateAuthority, der: bytes, request: SyncRequest,
                 revoked_services.append(service)
                 continue
 
-            _record_use(authority, host, service, held, has_authorities=has_authorities)
+            held_serial = _identify_certificate(authority, host, service, key, held.certificate)
+            _record_use(authority, host, service, held_serial, has_authorities=has_authorities)
             serial = _provide(authority, host, service, addresses if service == MQTT_SERVICE else [], key, now_s)
-            if serial != held.serial:
+            if serial != held_serial:
                 certificates[service] = store.pem(serial)
 
         fetched = combine_digests(request.digests)
@@ -186,13 +185,28 @@ def _find_host(authority: CertificateAuthority, presented: PresentedCertificate)
     raise RejectError(f"{subject} is not on record, perhaps because the first host was restored; {remedy}")
 
 
+def _identify_certificate(authority: CertificateAuthority, host: HostRecord, service: str, key: bytes, pem: str) -> str:
+    """Return the serial number of the service's certificate, or "" if `pem` is none of this CA for that key."""
+    try:
+        presented = parse_pem_certificate(pem)
+    except DecodeError:
+        return ""
+    is_signed = any(authority.signer(number).has_signed(presented) for number in authority.trusted)
+    if not is_signed or (presented.name, presented.key) != (service, key):
+        return ""
+
+    if authority.store.certificate(presented.serial) is None:
+        authority.recover_certificate(presented, host.name)  # Otherwise retiring the host would miss it.
+    return presented.serial
+
+
 def _record_use(
-    authority: CertificateAuthority, host: HostRecord, service: str, held: ServiceKey, *, has_authorities: bool
+    authority: CertificateAuthority, host: HostRecord, service: str, serial: str, *, has_authorities: bool
 ) -> None:
     """Note which certificate and CAs the service has, so that a rotation waits for it, and not for its old ones."""
     store = authority.store
     sql = "SELECT id FROM certificates WHERE serial = ? AND name = ? AND host = ?"
-    for (number,) in store.execute(sql, held.serial, service, host.name):
+    for (number,) in store.execute(sql, serial, service, host.name):
         sql = "UPDATE certificates SET replaced = 1 WHERE name = ? AND host = ? AND id < ? AND NOT replaced"
         store.execute(sql, service, host.name, number)
         if has_authorities:
@@ -206,7 +220,7 @@ def _provide(
     """Return the serial number of the service's newest certificate, after issuing one if that is due."""
     newest = authority.store.newest_certificate(service, key)
     if newest is not None:
-        named = parse_certificate(ssl.PEM_cert_to_DER_cert(authority.store.pem(newest.serial))).hosts
+        named = parse_pem_certificate(authority.store.pem(newest.serial)).hosts
         is_due = set(named) != set(addresses) or authority.needs_successor(newest, now_s)
         if not is_due or authority.describe_expiry(now_s):
             return newest.serial

@@ -1,14 +1,15 @@
 """Serve the CA over HTTPS to clients that have a token or a certificate, using only the standard library.
 
-The messages are defined in `edgewater/tls/enrollment_messages.py` and `host_messages.py`.
-An anonymous client's signing request is parsed only
-after its token has been verified. A client certificate is requested during the TLS handshake and verified by OpenSSL.
+The messages are defined in `edgewater/tls/enrollment_messages.py` and `host_messages.py`. An anonymous client's signing
+request is parsed only after its token has been verified. A client certificate is requested during the TLS handshake and
+verified by OpenSSL.
 
 Guarantees: a response is sent only after it has been committed, and a request whose response was lost can be repeated.
 
-Limits: a connection carries one request of at most REQUEST_BYTES_MAX plus headers. It must finish within
-`request_timeout_s`, from the start of the handshake to the end of the response. There are at most `connections_max`
-threads, and `invalid_tokens_max` limits failed attempts. The holder of a token has longer to receive a bundle.
+Limits: a connection carries one request of at most REQUEST_BYTES_MAX (from a host: SYNC_BYTES_MAX) plus headers. It
+must finish within `request_timeout_s`, from the start of the handshake to the end of the response. There are at most
+`connections_max` threads, and `invalid_tokens_max` limits failed attempts. The holder of a token has longer to receive
+a bundle.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.system.wall_clock.system_clock import LinuxClocks, is_time_sure
+from edgewater.tls.certificate_names import is_host
 from edgewater.tls.enrollment_messages import (
     REQUEST_BYTES_MAX,
     CertificateGrant,
@@ -42,11 +44,21 @@ from edgewater.tls.enrollment_messages import (
     decode,
     encode,
 )
+from edgewater.tls.service_context import common_name
 
 from .authority import CertificateAuthority
 from .bootstrap import DIGEST_HEADER
 from .bundle_cache import BUNDLES, BundleCache, BundleRequest
-from .host_messages import JOIN_PATH, SYNC_PATH, HostRetiredError, JoinGrant, JoinRequest, SyncRequest, SyncResponse
+from .host_messages import (
+    JOIN_PATH,
+    SYNC_BYTES_MAX,
+    SYNC_PATH,
+    HostRetiredError,
+    JoinGrant,
+    JoinRequest,
+    SyncRequest,
+    SyncResponse,
+)
 from .host_service import join_host, sync_host
 from .install_line import BOOTSTRAP_PATH, read_bootstrap
 from .rate_limit import FailureRateLimiter
@@ -147,8 +159,9 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
     def setup(self) -> None:
         """Limit what is read, and buffer the response."""
         self.connection = self.request
+        self._bytes_max = SYNC_BYTES_MAX if is_host(common_name(self.request.getpeercert())) else REQUEST_BYTES_MAX
         self.rfile = io.BufferedReader(
-            _LimitedReader(self.request, self._deadline_s, REQUEST_BYTES_MAX + _HEADER_BYTES_MAX)
+            _LimitedReader(self.request, self._deadline_s, self._bytes_max + _HEADER_BYTES_MAX)
         )
         self.wfile = io.BytesIO()
 
@@ -187,8 +200,8 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.NOT_FOUND)
             return
         size = self.headers.get("Content-Length", "")
-        if not (size.isascii() and size.isdecimal() and len(size) < 10 and int(size) <= REQUEST_BYTES_MAX):
-            self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"a request has at most {REQUEST_BYTES_MAX} bytes")
+        if not (size.isascii() and size.isdecimal() and len(size) < 10 and int(size) <= self._bytes_max):
+            self.send_error(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"a request has at most {self._bytes_max} bytes")
             return
         try:
             body = self.rfile.read(int(size))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+import sqlite3
 import time
 from pathlib import Path
-
-from stream_jobs.cluster_hosts import HOSTS_FILE
 
 from .authority import CertificateAuthority
 from .creation import discard_unused_empty_ca, needs_creation
@@ -13,6 +13,8 @@ from .host_list import publish_hosts
 from .local_certificates import CERTIFICATE_LIFE_S
 
 __all__ = ["open_stack_ca"]
+
+log = logging.getLogger("edgewater.ca")
 
 
 def open_stack_ca(data_dir: Path) -> CertificateAuthority:
@@ -27,6 +29,10 @@ def open_stack_ca(data_dir: Path) -> CertificateAuthority:
     if not authority.store.setting("revoked"):
         with authority.store.transaction():
             authority.update_revocation_lists(now_s)
-    if authority.store.hosts() and not (data_dir / HOSTS_FILE).exists():
-        publish_hosts(authority, now_s)  # A restored first host must know the others before its services start.
+
+    # After a restore or a repair, the services need these files before the CA's server has started.
+    try:
+        publish_hosts(authority, now_s)
+    except (OSError, sqlite3.OperationalError) as error:
+        log.warning("the list of the cluster's hosts is not updated until the CA's server manages to: %s", error)
     return authority

@@ -49,8 +49,8 @@ __all__ = [
     "is_signed_with",
     "is_valid_from_1970",
     "parse_certificate",
+    "parse_pem_certificate",
     "read_revocation_list_date",
-    "read_serial",
 ]
 
 NAME_CHARACTERS_MAX = 64
@@ -103,6 +103,14 @@ def parse_certificate(der: bytes) -> PresentedCertificate:
     )
 
 
+def parse_pem_certificate(pem: str) -> PresentedCertificate:
+    """Parse a certificate as `parse_certificate` does. Raise DecodeError if `pem` is none."""
+    try:
+        return parse_certificate(ssl.PEM_cert_to_DER_cert(pem))
+    except (ValueError, IndexError, UnsupportedAlgorithm, x509.InvalidVersion):
+        raise DecodeError("this is not a certificate (PEM)") from None
+
+
 def is_valid_from_1970(pem: str) -> bool:
     """Return True if no clock is too far behind to accept the certificate."""
     return x509.load_pem_x509_certificate(pem.encode()).not_valid_before_utc.timestamp() <= 0
@@ -122,14 +130,6 @@ def generate_key() -> str:
 def derive_public_key(key: str) -> bytes:
     """Return the public key (DER) of a private key (PEM)."""
     return load_pem_private_key(key.encode(), None).public_key().public_bytes(*_PUBLIC_KEY_FORMAT)
-
-
-def read_serial(pem: str) -> str:
-    """Return a certificate's serial number. Raise DecodeError if `pem` is no certificate."""
-    try:
-        return f"{x509.load_pem_x509_certificate(pem.encode()).serial_number:x}"
-    except ValueError:
-        raise DecodeError("this is not a certificate (PEM)") from None
 
 
 def create_signing_request(key: str) -> str:

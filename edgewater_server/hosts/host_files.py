@@ -76,6 +76,7 @@ _SHARED_FILES = {
     PASSWORDS: PASSWORDS_FILE,
 }
 """In the order of writing: a CA needs its revocation list, and a login needs the names that it may not use."""
+_CERTIFICATE_CHARACTERS_MAX = 32 * 1024
 _ROUNDS_MAX = 4
 """A revoked key takes the most requests: to learn of it, to get the new certificate, and to confirm that."""
 
@@ -148,13 +149,13 @@ def _describe_files(directory: Path, broker_port: int) -> SyncRequest:
 
 
 def _describe_key(folder: Path) -> ServiceKey:
-    from edgewater_server.ca.x509 import create_signing_request, read_serial
+    from edgewater_server.ca.x509 import create_signing_request
 
     install_staged_identity(folder)
     if not (folder / NEXT / KEY).exists():
-        with suppress(DecodeError):  # A missing or damaged key or certificate is replaced.
-            serial = read_serial(read_text_or_empty(folder / CERTIFICATE))
-            return ServiceKey(create_signing_request(read_text_or_empty(folder / KEY)), serial)
+        with suppress(DecodeError):  # A missing or damaged key is replaced.
+            request = create_signing_request(read_text_or_empty(folder / KEY))
+            return ServiceKey(request, read_text_or_empty(folder / CERTIFICATE)[:_CERTIFICATE_CHARACTERS_MAX])
     return ServiceKey(stage_key(folder))
 
 

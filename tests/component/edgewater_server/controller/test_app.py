@@ -119,7 +119,7 @@ def test_rollback_does_not_wait_for_a_hanging_lake(fleet, monkeypatch):
 
 def test_caller_without_a_users_certificate_is_refused(fleet):
     def act(url: str) -> None:
-        for name in ("north-1", "service:bridge", "service:controller", "user"):
+        for name in ("north-1", "service:bridge", "service:controller", "host:b", "user"):
             with pytest.raises(RejectError, match="may not use the controller"):
                 connect(fleet, url, name).list_deployments()
         foreign = Authority().identity(fleet.directory / "foreign", "user:anna", trusts=fleet.authority)

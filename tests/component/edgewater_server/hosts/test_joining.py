@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import shutil
+import sqlite3
 import ssl
+import tarfile
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +19,7 @@ from edgewater.tls.certificate import is_revoked, parse_certificate_id
 from edgewater.tls.enrollment_messages import CertificateGrant, EnrollmentToken, RenewRequest
 from edgewater.tls.identity import client_context
 from edgewater_server.ca import server_certificate
+from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.given_hosts import record_given_host
 from edgewater_server.ca.host_list import list_hosts, publish_hosts
 from edgewater_server.ca.host_messages import SYNC_PATH, ServiceKey, SyncRequest, SyncResponse
@@ -256,3 +260,39 @@ def test_restored_first_host_derives_its_cluster_folder_from_the_ca(first: First
 
     assert list_brokers(tmp_path / "restored") == list_brokers(first.directory)
     assert read_certificate(tmp_path / "restored/cluster/bridge").name == "service:bridge"
+
+
+def test_certificate_that_a_restored_ca_does_not_know_is_revoked_with_its_host(first: FirstHost) -> None:
+    b = first.join("b")
+    first.authority.store.execute("DELETE FROM certificates WHERE name = 'service:mqtt'")
+    before = read_certificate(b / "broker")
+
+    fetch_host_files(b, 8883)
+    first.authority.revoke("host:b", now_s())
+
+    assert read_certificate(b / "broker") == before
+    assert is_on_revocation_list(first, b / "broker")
+
+
+def test_host_with_the_most_and_longest_addresses_can_fetch(first: FirstHost, tmp_path: Path) -> None:
+    addresses = [".".join([f"{number:060}"] * 4) for number in range(50)]
+    join_cluster(tmp_path / "b", first.create_line("host:b", *addresses), broker_port=8883, lake=first.lake)
+
+    assert read_certificate(tmp_path / "b/broker").hosts == (*addresses, "first.example")
+
+
+def test_database_of_release_0_7_gains_hosts_and_keeps_its_version_and_certificates(tmp_path: Path) -> None:
+    with tarfile.open(Path(__file__).parents[3] / "compatibility/releases/51d716c7/certificates.tar.xz") as archive:
+        (tmp_path / "authority.sqlite").write_bytes(archive.extractfile("certificates/ca/authority.sqlite").read())
+
+    def read_database() -> tuple[object, ...]:
+        with closing(sqlite3.connect(tmp_path / "authority.sqlite")) as database:
+            rows = database.execute("SELECT name, pem, revoked_s FROM certificates").fetchall()
+            return database.execute("PRAGMA user_version").fetchone(), rows
+
+    before = read_database()
+    for _ in range(2):
+        with closing(CertificateAuthority(tmp_path)) as authority:
+            assert authority.store.hosts() == []
+            assert authority.store.execute("SELECT DISTINCT host FROM certificates") == [("",)]
+    assert read_database() == before

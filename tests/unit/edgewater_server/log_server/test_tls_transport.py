@@ -170,14 +170,15 @@ def test_data_that_arrives_with_the_tls_close_is_delivered(ca: Authority, gate: 
     assert client.echo.ended
 
 
-def test_device_certificate_is_rejected_with_its_name(
-    ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("name", ["pump", "host:b"])
+def test_certificate_of_a_device_or_host_is_rejected_with_its_name(
+    ca: Authority, gate: TlsAdmission, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
-    client = Client(gate, client_context(ca.identity(tmp_path / "pump", "pump")))
+    client = Client(gate, client_context(ca.identity(tmp_path / "pump", name)))
     client.connect()
     assert client.wire.closed
     assert client.echo.transport is None
-    assert "10.0.0.7:5 closed: its certificate is that of 'pump'; the log accepts only services" in caplog.text
+    assert f"10.0.0.7:5 closed: its certificate is that of '{name}'; the log accepts only services" in caplog.text
 
 
 @pytest.mark.parametrize(
