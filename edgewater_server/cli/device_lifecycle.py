@@ -23,6 +23,8 @@ from edgewater_server.status.reader import observe_stack, open_stack_lake
 from lake.devices.expectation import RETIRED, is_retired
 from stream_jobs.cluster_hosts import require_first_host
 
+from .ca_hosts import report_outdated_hosts
+
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
     from edgewater_server.status.report_types import DeviceStats
@@ -178,4 +180,5 @@ def _revoke(authority: CertificateAuthority, device: str) -> bool:
     problems = CertificateFolders(authority).refresh(now_s)
     for problem in problems:
         print(problem, file=sys.stderr)
+    report_outdated_hosts(authority)
     return not problems

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -19,9 +22,8 @@ from edgewater_server.mqtt_broker.enrollment_list import EnrollmentList
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from stream_jobs.mappings.enrolled_devices import EnrollmentFile
 from tests.support.fakes.first_host import serve_first_host
-from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.servers import EmbeddedMqtt
-from tests.support.wait import until
+from tests.support.wait import DEADLINE_S, until
 
 
 def test_mappings_learn_the_names_that_the_first_host_has_enrolled(tmp_path: Path) -> None:
@@ -38,43 +40,57 @@ def test_mappings_learn_the_names_that_the_first_host_has_enrolled(tmp_path: Pat
     assert enrollment.problems == []
 
 
+@contextmanager
+def connect(port: int, tls: ssl.SSLContext, *login: str) -> Iterator[ssl.SSLSocket | None]:
+    """Yield the connection if the broker accepts a CONNECT, and otherwise None."""
+    body = b"\x00\x04MQTT\x04" + (b"\xc2" if login else b"\x02") + b"\x00\x00"
+    body += b"".join(len(text).to_bytes(2, "big") + text.encode() for text in ("test", *login))
+    with ExitStack() as stack:
+        plain = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S))
+        try:
+            secure = stack.enter_context(tls.wrap_socket(plain, server_hostname="127.0.0.1"))
+            secure.sendall(bytes([0x10, len(body)]) + body)
+            is_accepted = secure.recv(4) == b"\x20\x02\x00\x00"
+        except (ssl.SSLError, ConnectionError):
+            is_accepted = False
+        yield secure if is_accepted else None
+
+
+def is_admitted(port: int, tls: ssl.SSLContext, *login: str) -> bool:
+    with connect(port, tls, *login) as connection:
+        return connection is not None
+
+
 @pytest.mark.extended
 def test_broker_follows_a_rotation_and_revocations_and_restarts_without_the_ca(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def connect(identity: Path) -> MqttClient:
-        return MqttClient(broker.host, broker.port, identity.name, tls=client_context(identity), timeout_s=5)
-
-    def log_in(name: str) -> MqttClient:
-        tls = ssl.create_default_context(cafile=tmp_path / "fan/authorities.pem")
-        return MqttClient(broker.host, broker.port, name, tls=tls, login=(name, passwords[name]), timeout_s=5)
-
     monkeypatch.setattr(server_certificate, "CHECK_INTERVAL_S", 0)
     with serve_first_host(tmp_path) as first:
         b = first.join("b", "127.0.0.1")
         with EmbeddedMqtt(tmp_path / "run", *list_broker_options(b)) as broker:
-            passwords = {name: add_sensor(first.directory / "ca/passwords", name) for name in ("plug", "lamp")}
             for _ in range(3):
                 first.authority.rotate(int(time.time()))
                 CertificateFolders(first.authority).refresh(int(time.time()))
                 fetch_host_files(b, broker.port)
             for name in ("pump", "fan"):
                 client.enroll(first.create_line(name), tmp_path / name)
+            plug, lamp = ((name, add_sensor(first.directory / "ca/passwords", name)) for name in ("plug", "lamp"))
+            fetch_host_files(b, broker.port)
+            sensor = ssl.create_default_context(cadata=first.authority.authorities)
+            pump = client_context(tmp_path / "pump")
+            until(lambda: is_admitted(broker.port, pump))
 
-            with log_in("plug") as plug, connect(tmp_path / "pump") as pump:
-                earlier_disconnects = pump.disconnects
+            with connect(broker.port, sensor, *plug) as by_password, connect(broker.port, pump) as by_certificate:
                 first.authority.revoke("pump", int(time.time()))
                 remove_sensor(first.directory / "ca/passwords", "plug")
                 fetch_host_files(b, broker.port)
-                until(lambda: plug.disconnects and pump.disconnects > earlier_disconnects)
+                assert by_password.recv(1) == by_certificate.recv(1) == b""
 
     with EmbeddedMqtt(tmp_path / "later-run", *list_broker_options(b)) as broker:
-        with log_in("lamp"), connect(tmp_path / "fan"), connect(first.directory / "cluster/bridge"):
-            pass
-        for attempt in (
-            lambda: log_in("plug"),
-            lambda: connect(tmp_path / "pump"),
-            lambda: connect(b / "cluster/host"),
-        ):
-            with pytest.raises(AssertionError, match="was not connected"):
-                attempt()
+        assert is_admitted(broker.port, sensor, *lamp)
+        assert is_admitted(broker.port, client_context(tmp_path / "fan"))
+        assert is_admitted(broker.port, client_context(first.directory / "cluster/bridge"))
+        assert not is_admitted(broker.port, sensor, *plug)
+        assert not is_admitted(broker.port, pump)
+        assert not is_admitted(broker.port, client_context(b / "cluster/host"))
