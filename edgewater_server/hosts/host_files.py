@@ -19,10 +19,10 @@ from pathlib import Path
 
 import msgspec
 
-from edgewater.errors import DecodeError, StopError
+from edgewater.errors import DecodeError, SettingsError, StopError
 from edgewater.system.clock import format_utc_minute
-from edgewater.tls.certificate_names import CA_SERVICE, GATEWAY_SERVICE, MQTT_SERVICE
-from edgewater.tls.enrollment_messages import decode
+from edgewater.tls.certificate_names import CA_SERVICE, GATEWAY_SERVICE, HOST_PREFIX, MQTT_SERVICE
+from edgewater.tls.enrollment_messages import decode, parse_ca_url
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.identity_files import (
     AUTHORITIES,
@@ -47,7 +47,7 @@ from edgewater_server.ca.host_messages import (
     hash_text,
 )
 from edgewater_server.ca.sensor_passwords import PASSWORDS
-from stream_jobs.cluster_hosts import CLUSTER_FOLDER, HOSTS_FILE, Host
+from stream_jobs.cluster_hosts import CLUSTER_FOLDER, HOSTS_FILE, Host, read_host_name
 
 from .ca_client import ask_ca
 
@@ -97,20 +97,34 @@ def fetch_host_files(directory: Path, broker_port: int) -> None:
         OSError: A file cannot be read or written.
     """
     identity = directory / HOST_FOLDER
-    holder = read_certificate_info(identity)
-    if time.time() >= holder.until_s:
-        raise StopError(
-            f"the certificate of {holder.name} expired on {format_utc_minute(holder.until_s)}; if this machine's "
-            f"clock is right, run `edgewater ca revoke {holder.name}` and `edgewater enroll {holder.name} --host "
-            "ADDRESS` on the first host, and give the line to `edgewater up --join` here"
-        )
-
-    url = read_text_or_empty(identity / RENEWAL).partition("\n")[0]
+    url = _check_identity(directory)
     for _ in range(_ROUNDS_MAX):
         request = _describe_files(directory, broker_port)
         response = ask_ca(client_context(identity, CA_SERVICE), url, SYNC_PATH, request, SyncResponse)
         if not _store_response(directory, response):
             return
+
+
+def _check_identity(directory: Path) -> str:
+    """Return the CA's URL. Raise StopError if the host's own identity is unusable, which only a new line repairs."""
+    identity = directory / HOST_FOLDER
+    url = read_text_or_empty(identity / RENEWAL).partition("\n")[0]
+    try:
+        client_context(identity)
+        parse_ca_url(url)
+        until_s = read_certificate_info(identity).until_s
+    except SettingsError:
+        problem = f"a file in {identity} is missing, unreadable or damaged"
+    else:
+        if time.time() < until_s:
+            return url
+        problem = f"by this machine's clock, this host's certificate expired on {format_utc_minute(until_s)}"
+
+    name = HOST_PREFIX + read_host_name(directory)
+    raise StopError(
+        f"{problem}; to get a new certificate, run `edgewater ca revoke {name}` and `edgewater enroll {name} --host "
+        "ADDRESS` on the first host, and give the line to `edgewater up --join` here"
+    )
 
 
 def read_text_or_empty(path: Path) -> str:

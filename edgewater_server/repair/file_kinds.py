@@ -141,6 +141,12 @@ FILE_KINDS = (
         _is_device_name,
         may_be_deleted=True,
     ),
+    FileKind(
+        "cluster/host-name",
+        Response.STOP,
+        "this folder is no longer a further host's, unless you write the host's name into that file again",
+        _is_device_name,
+    ),
     FileKind("hostname", Response.STOP, "the local agent gets this container's name", may_be_deleted=True),
     FileKind(
         "agent/*/spool.sqlite",
@@ -174,6 +180,9 @@ FILE_KINDS = (
         may_be_deleted=True,
     ),
     FileKind("broker/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
+    FileKind("cluster/bridge/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
+    FileKind("cluster/controller/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
+    FileKind("cluster/gateway/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
     FileKind("console/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
     FileKind("identities/console/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),
     FileKind("identities/controller/*.pem", Response.REISSUE, _NEW_CERTIFICATE, _is_complete_pem),

@@ -252,6 +252,18 @@ def test_host_starts_without_the_ca_unless_files_are_missing(first: FirstHost) -
         HostSync(b, 8883, reports.append).start()
 
 
+def test_host_with_a_damaged_key_is_told_to_join_again_and_can(first: FirstHost) -> None:
+    b = first.join("b")
+    (b / "cluster/host/key.pem").write_text("damaged")
+    with pytest.raises(StopError, match="`edgewater ca revoke host:b` and `edgewater enroll host:b"):
+        fetch_host_files(b, 8883)
+
+    first.authority.revoke("host:b", now_s())
+    first.join("b")
+
+    assert list_brokers(b)[1] == ("b", "b.example:8883", True)
+
+
 def test_restored_first_host_derives_its_cluster_folder_from_the_ca(first: FirstHost, tmp_path: Path) -> None:
     first.join("b")
     shutil.copytree(first.directory / "ca", tmp_path / "restored/ca")
