@@ -87,7 +87,9 @@ class Computer:
         (self.disk / "tmp").mkdir(parents=True, exist_ok=True)
         namespaces = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         boot = ["bash", "-c", _BOOT, "init", self.disk, self._home, self._names]
-        self._init = subprocess.Popen([*self.machine.inside, *namespaces, *boot], stdout=subprocess.PIPE)
+        self._init = subprocess.Popen(
+            [*self.machine.inside, *namespaces, *boot], stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
         with self._init.stdout as output:
             assert output.readline() == b"booted\n"
         self._init_pid = _find_child(self._init.pid)
