@@ -38,6 +38,7 @@ def test_second_host_joins_does_no_harm_while_stale_and_carries_on_without_the_f
         cluster.push()
         second.run("git pull -q")
         cluster.wait_for_problems("b")
+        assert {"controller", "ca", "bridge", "bridge.b"} <= {p["name"] for p in cluster.read_status("b")["processes"]}
 
         # The first host dies with messages of a sensor in its journal.
         cluster.cut_from_kafka("first")

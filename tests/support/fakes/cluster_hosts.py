@@ -39,7 +39,7 @@ class FakeHost:
         }
         if self.name == FIRST_HOST:
             kinds |= {"ca": {}, "controller": {}, "console": {}}
-        kinds["up"] = {"services": [{"name": kind, "pid": 1, "restarts": 0} for kind in kinds]}
+        kinds["up"] = {"services": [{"name": kind, "pid": 1, "restarts": 0, "failure": ""} for kind in kinds]}
         marks = {"stack_id": f"stack-{self.name}", "cluster_host": self.name}
         for kind, fields in kinds.items():
             self.services[kind] = self._cluster.start(qualify_name(kind, self.name), kind=kind, **marks, **fields)

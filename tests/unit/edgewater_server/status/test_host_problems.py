@@ -46,6 +46,13 @@ def test_every_host_shows_all_hosts_and_services_under_the_same_names(cluster: F
     assert 'edgewater_hosts{host="c",state="running",release="0.8.0"} 1' in format_metrics(reports[0], [])
 
 
+def test_service_of_another_host_that_waits_for_its_first_client_is_no_problem(cluster: FakeCluster) -> None:
+    first, second, _ = start_hosts(cluster)
+    second.services["up"].fields["services"].append({"name": "idle", "pid": 7, "restarts": 0, "failure": ""})
+
+    assert watch(cluster, [first], 5) == [[]]
+
+
 @pytest.mark.parametrize("index", [0, 1])
 def test_killed_host_is_one_problem_from_the_first_moment_until_it_is_back(cluster: FakeCluster, index: int) -> None:
     others = start_hosts(cluster)
