@@ -19,6 +19,7 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.dead_letters import add_dead_letter_commands, add_limit_option, add_selection_options, parse_selection
 from lake.cli.shared_options import DIRECTORY, add_command, open_selected_commits
+from stream_jobs.cli.lake_option import check_first_host
 from stream_jobs.cli.rerun import locate_journal, register_changed_steps, rerun_steps
 
 if TYPE_CHECKING:
@@ -79,6 +80,8 @@ def _run_replay(arguments: argparse.Namespace) -> int:
     from stream_jobs.jobs.loader import load_job
 
     letter_filter = parse_selection(arguments)
+    if arguments.jobs and not arguments.dry_run:
+        check_first_host(Path(arguments.dir or DIRECTORY), "edgewater dead-letters replay --jobs")
     loaded = [load_job(file, read_project_timezone(arguments.config), with_version=True) for file in arguments.jobs]
     with open_selected_commits(arguments) as commits:
         snapshot = commits.snapshot()

@@ -5,7 +5,10 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-__all__ = ["add_lake_option"]
+from edgewater.errors import StopError
+from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
+
+__all__ = ["add_lake_option", "check_first_host"]
 
 
 def add_lake_option(parser: argparse.ArgumentParser, default: str) -> None:
@@ -16,6 +19,12 @@ def add_lake_option(parser: argparse.ArgumentParser, default: str) -> None:
         metavar="DIR",
         help=f"the lake, or the directory of `edgewater up` that has it (default: {default})",
     )
+
+
+def check_first_host(directory: Path, command: str) -> None:
+    """Raise StopError on a further host of a cluster, whose stale file would replace the job's definitions and rows."""
+    if (host := read_host_name(directory)) != FIRST_HOST:
+        raise StopError(f"this is host {host}, whose job files may be out of date; run `{command}` on the first host")
 
 
 def _parse_directory(text: str) -> Path:

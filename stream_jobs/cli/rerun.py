@@ -17,7 +17,7 @@ from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
-from stream_jobs.cli.lake_option import add_lake_option
+from stream_jobs.cli.lake_option import add_lake_option, check_first_host
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -65,6 +65,8 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     from lake.stores.location import locate_lake
     from stream_jobs.jobs.loader import load_job
 
+    if not arguments.diff:
+        check_first_host(arguments.dir, "edgewater jobs rerun")
     job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)), with_version=True)
     if not job.stateful_steps:
         raise StopError(

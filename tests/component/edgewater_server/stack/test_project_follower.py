@@ -13,6 +13,7 @@ from unittest import mock
 import msgspec
 import pytest
 
+from edgewater.cli.main import main
 from edgewater.errors import FencedError, RetryError
 from edgewater.status.jobs import WorkerStatus
 from edgewater.system.shared_files import last_good_files
@@ -317,6 +318,14 @@ def test_first_host_stores_no_save_that_it_does_not_run(site: Site) -> None:
         (site.first.project / file).write_text("broken(")
     site.poll()
     assert site.b.list_problems() == []
+
+
+@pytest.mark.parametrize("command", [("jobs", "rerun"), ("dead-letters", "replay", "--all", "--jobs")])
+def test_commands_do_not_apply_the_job_file_of_a_further_host(
+    site: Site, command: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main([*command, str(site.b.job_file), "--dir", str(site.b.data)]) == 1
+    assert "this is host b, whose job files may be out of date" in capsys.readouterr().err
 
 
 def test_stack_without_other_hosts_stores_nothing(site: Site) -> None:
