@@ -241,10 +241,10 @@ class Coordinator:
             is_plan_current = is_recent or planned == self._log.state.published_through
             return is_plan_current and self._acquire_lease_if_free()
 
-    def keep_lease(self) -> None:
-        """From now on, release the lease only when the lake is idle. A handle that runs maintenance calls this."""
+    def keep_lease(self, *, keeps: bool = True) -> None:
+        """Set whether the lease is released only when the lake is idle. A handle that runs maintenance calls this."""
         if self._publisher is not None:
-            self._publisher.keeps_lease = True
+            self._publisher.keeps_lease = keeps
 
     def time_us(self) -> int:
         """See `TransactionLog.time_us`."""

@@ -338,7 +338,11 @@ def test_stack_without_other_hosts_stores_nothing(site: Site) -> None:
 
 
 @pytest.mark.parametrize("reason", ["differs", "paused"])
-def test_host_deletes_nothing_unless_the_first_host_would(site: Site, reason: str) -> None:
+def test_host_deletes_nothing_unless_the_first_host_would(
+    site: Site, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(site.b.lake.coordinator, "keep_lease", keep_lease := mock.Mock())
+
     def expire() -> tuple[int, int | None]:
         with site.b.running():
             ages = {"readings": 30 * 86_400}
@@ -355,8 +359,10 @@ def test_host_deletes_nothing_unless_the_first_host_would(site: Site, reason: st
     site.first.stack.is_retention_paused = reason == "paused"
     site.poll()
     assert expire() == (1, None)
+    keep_lease.assert_called_with(keeps=False)  # Otherwise the other hosts could delete nothing either.
 
     (site.first.project / "edgewater.toml").write_text(SETTINGS)
     site.first.restart()
     site.poll()
     assert expire()[1] == 30 * 86_400
+    keep_lease.assert_called_with(keeps=True)
