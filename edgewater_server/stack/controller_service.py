@@ -60,7 +60,7 @@ def start_controller(
         "controller", "run", "--host", host, "--port", str(port), "--run-dir", stack.supervisor.run_dir
     )
     if configuration.external_log:  # The file names the log through which it shares its status.
-        command += configuration.build_arguments("controller")
+        command = (*command, *configuration.build_arguments("controller"))
     # The settings go into the environment, because broker URLs can contain passwords.
     environment = as_environment("controller", values)
     stack.supervisor.start(Service("controller", command, environment, group="workers", needed=False))
