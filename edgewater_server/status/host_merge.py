@@ -164,13 +164,20 @@ def _select_present(host: HostView) -> dict[str, RemoteService]:
 
     up = host.services.get(qualify_name("up", host.name))
     up_status = up.status if up is not None and up.is_alive and isinstance(up.status, UpStatus) else None
-    supervised = {qualify_name(entry["name"], host.name) for entry in up_status.services} if up_status else set()
+    supervised = {qualify_name(entry["name"], host.name): entry for entry in up_status.services} if up_status else {}
 
     def is_missed(name: str, status: Status) -> bool:
         if up_status is None:
             return status.state != "stopped" and not isinstance(status, UpStatus)
+        if (entry := supervised.get(name)) is None:
+            return False
+
+        # A successor that waits for its first client publishes nothing. One that follows a crash does not wait.
+        has_successor = entry["pid"] not in (0, status.pid) or status.at < (up_status.started_at or 0.0)
+        if has_successor and not entry["restarts"]:
+            return False
         # Only a later status of `up` shows whether the whole host is stopping.
-        return name in supervised and (status.state != "stopped" or status.at < up_status.at)
+        return status.state != "stopped" or status.at < up_status.at
 
     return {
         name: service._replace(is_replaced=False)

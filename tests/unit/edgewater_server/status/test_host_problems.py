@@ -171,3 +171,15 @@ def test_devices_of_a_lost_host_get_a_minute_to_move_and_its_own_agent_is_no_pro
     assert watch(cluster, [b], 15) == [["host:first:away"]]
     cluster.run(10)
     assert b.list_problem_keys() == ["host:first:away", "device:pump:silent"]
+
+
+@pytest.mark.parametrize(("restarts", "keys"), [(0, []), (1, ["gateway.b:service:not-running"])])
+def test_silent_successor_of_a_service_is_idle_unless_it_follows_a_crash(
+    cluster: FakeCluster, restarts: int, keys: list[str]
+) -> None:
+    first, b, _ = start_hosts(cluster)
+    b.services["gateway"].stop()
+    entry = next(entry for entry in b.services["up"].fields["services"] if entry["name"] == "gateway")
+    entry |= {"pid": 2, "restarts": restarts}
+    cluster.run(12)
+    assert first.list_problem_keys() == keys
