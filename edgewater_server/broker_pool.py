@@ -45,6 +45,7 @@ class BrokerPool:
             broker.is_pinging = target.is_on_other_host
             self.brokers.append(broker)
             if target.is_on_other_host:
+                broker.set_other_host(target.host)
                 self.on_other_hosts.add(broker)
         self._watched = dict.fromkeys(self.brokers, (-1, False))
 

@@ -129,6 +129,7 @@ class MqttConnection:
         client.on_disconnect = self._on_disconnect
         self._client = client
 
+    unreachable_advice = "check the setting mqtt, and that the broker runs"
     persistent = False
     """Whether the broker keeps the session between connections.
 
@@ -387,7 +388,7 @@ class MqttConnection:
             self._log_problem(f"cannot be reached over TLS: {explain_tls_error(error)}")
         else:
             reason = getattr(error, "strerror", None) or error
-            self._log_problem(f"cannot be reached: {reason}; check the setting mqtt, and that the broker runs")
+            self._log_problem(f"cannot be reached: {reason}; {self.unreachable_advice}")
         self.state = "unreachable"
 
     def _log_problem(self, problem: str) -> None:

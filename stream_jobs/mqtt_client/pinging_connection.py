@@ -41,6 +41,10 @@ class PingingConnection(MqttConnection):
         super().__init__(url, client_id, [], lambda _topic, _payload: True, **options)
         self._read_receiver = receiver
 
+    def set_other_host(self, host: str) -> None:
+        """Note that this is the broker of another host of the cluster, which no setting names."""
+        self.unreachable_advice = f"check that `edgewater up` runs on host {host}, and the network in between"
+
     def _deliver(self, messages: Iterator[Publish]) -> None:
         self._has_capacity = self._read_receiver(map(_get_topic_and_payload, messages))
 
