@@ -86,27 +86,33 @@ class ClusterWatch:
                 supervisor.restart(name)
 
     def drain_journals(self) -> None:
-        """Store what this host has acknowledged, or say what remains. Unlike a single server, it may not return."""
-        if not self.host_name or not list_journals(self._stack.directory / JOURNAL_FOLDER):
+        """Store what this host has acknowledged. Unlike a single server, it may never start again."""
+        supervisor = self._stack.supervisor
+        has_journals = bool(list_journals(self._stack.directory / JOURNAL_FOLDER))
+        if not (self.host_name and has_journals and "mapping" in supervisor.services):
             return
 
-        supervisor = self._stack.supervisor
         try:
-            if "mapping" in supervisor.services:
-                self._disconnect_devices()
-                deadline_s = time.monotonic() + DRAIN_TIMEOUT_S
-                while self._count_journaled() and time.monotonic() < deadline_s:
-                    supervisor.check()
-                    time.sleep(_DRAIN_POLL_S)
-            remaining = self._count_journaled()
+            self._disconnect_devices()
+            deadline_s = time.monotonic() + DRAIN_TIMEOUT_S
+            while self._count_journaled() and time.monotonic() < deadline_s:
+                supervisor.check()
+                time.sleep(_DRAIN_POLL_S)
         except (StopError, OSError) as error:
+            self._report(f"{WARNING} the journals cannot be emptied: {error}")
+
+    def report_journals(self) -> None:
+        """Say what the journals of a stopped host still have."""
+        try:
+            remaining = self._count_journaled() if self.host_name else {}
+        except StopError as error:
             self._report(f"{WARNING} the journals may still have messages: {error}")
             return
 
         for mapping, count in remaining.items():
             self._report(
                 f"{WARNING} the journal of mapping {mapping} still has {count_of(count, 'message')} that no other host "
-                "can store; start this host again when it can reach Kafka, and before you retire it"
+                "can store; start this host again as a member of the cluster, when it can reach Kafka"
             )
 
     def _disconnect_devices(self) -> None:

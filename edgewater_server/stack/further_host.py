@@ -8,6 +8,7 @@ Guarantees: the line is used only after every other check has passed. Later star
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +18,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.site.cluster_mappings import check_cluster_mappings
 from edgewater_server.supervisor import block_interrupts
 from stream_jobs.cluster_hosts import FIRST_HOST, read_cluster, read_host_name
 
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
     from edgewater_server.hosts.host_sync import HostSync
 
 __all__ = ["FurtherHost"]
+
+_FIRST_FETCH_WAIT_S = 3.0
 
 
 class FurtherHost:
@@ -80,6 +84,8 @@ class FurtherHost:
         directory = self._options.directory
         self._is_joining = bool(self._options.join) and not has_used_line(directory, self._options.join)
         self._check_requirements()
+        if self._is_joining:
+            check_cluster_mappings(self._options.config, directory)
         if cluster := read_cluster(directory):
             check_original_stopped(cluster)
 
@@ -92,7 +98,15 @@ class FurtherHost:
         self._sync = HostSync(directory, self._ports.port, self._output.log_event)
         with block_interrupts():  # Its thread inherits that, so the supervisor can still delay a Ctrl-C.
             self._sync.start()
+        self._wait_for_first_fetch(self._sync)
         return self._ports
+
+    def _wait_for_first_fetch(self, sync: HostSync) -> None:
+        """Keep a retired host, which systemd starts again and again, from taking work that it cannot do."""
+        deadline_s = time.monotonic() + _FIRST_FETCH_WAIT_S
+        while not (sync.status.fetched_s or sync.status.problem) and time.monotonic() < deadline_s:
+            time.sleep(0.05)
+        self.poll()
 
     def _check_requirements(self) -> None:
         """Raise StopError with all problems at once, since each may take a trip to the first host."""

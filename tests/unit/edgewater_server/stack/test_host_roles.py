@@ -6,8 +6,10 @@ import io
 import json
 import os
 import socket
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +20,9 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.status.decoding import parse_status
+from edgewater.tls.identity import server_context
+from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.hosts import host_sync, joining
 from edgewater_server.stack import cluster_checks, cluster_watch, first_host, further_host
 from edgewater_server.stack.boot_plan import BootPlan
@@ -55,6 +60,7 @@ def outside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     FILE.write_text(PROJECT)
     Path("boiler.py").write_text("from edgewater import every\nevery(1)\n")
     fakes = SimpleNamespace(kafka=Mock(), bucket=Mock(return_value=True), join=Mock(side_effect=join))
+    fakes.sync = host_sync.SyncStatus(problem="the CA does not answer")
     monkeypatch.setattr("edgewater_server.stack.stack.check_external_log", fakes.kafka)
     monkeypatch.setattr(cluster_checks, "check_external_log", fakes.kafka)
     monkeypatch.setattr(cluster_checks, "check_bucket", fakes.bucket)
@@ -62,7 +68,7 @@ def outside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     monkeypatch.setattr(further_host, "check_other_workers", Mock())
     monkeypatch.setattr(joining, "join_cluster", fakes.join)
     monkeypatch.setattr(joining, "has_used_line", lambda *_: fakes.join.called)
-    monkeypatch.setattr(host_sync.HostSync, "start", Mock())
+    monkeypatch.setattr(host_sync.HostSync, "start", lambda sync: setattr(sync, "status", fakes.sync))
     monkeypatch.setattr("lake.transaction_log.identity.open_storage", lambda url: Mock(location=lambda _: url))
     monkeypatch.setattr("lake.transaction_log.identity.read_identity", lambda _: Mock(lake_id="lake-id"))
     monkeypatch.setattr("edgewater_server.stack.up_addresses.MQTTS_PORT", 0)
@@ -195,7 +201,10 @@ def test_change_of_the_hosts_restarts_the_clients_of_the_brokers() -> None:
             assert host.out.getvalue().count(line) == 1
 
 
-def test_retired_host_stops_and_says_what_its_journal_still_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retired_host_stops_and_says_what_its_journal_still_has(
+    outside: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", Mock())
     monkeypatch.setattr(cluster_watch, "DRAIN_TIMEOUT_S", 0.0)
     monkeypatch.setattr("edgewater_server.mqtt_broker.journal.read_journal", lambda _: Mock(records=[b"1", b"2"]))
     with start(join="line") as host:
@@ -204,5 +213,39 @@ def test_retired_host_stops_and_says_what_its_journal_still_has(monkeypatch: pyt
         host.up._role._sync.status = host_sync.SyncStatus(is_retired=True)
         with pytest.raises(StopError, match="host b has been retired"):
             host.up._poll_cluster()
-        assert "the journal of mapping house still has 2 messages" in host.out.getvalue()
         assert host.supervisor.services["mqtt"].command[-6:-4] == ["--host", "127.0.0.1"]
+
+    outside.sync = host_sync.SyncStatus(problem="retired", is_retired=True)
+    out = io.StringIO()
+    up = UpCommand(UpOptions(directory=DATA, config=FILE), out)
+    up._stack.supervisor._spawn = Mock(side_effect=AssertionError)
+    with pytest.raises(StopError, match="host b has been retired"):
+        up.run()
+    assert "the journal of mapping house still has 2 messages" in out.getvalue()
+
+
+def test_copy_of_a_host_is_refused_only_while_a_broker_of_the_cluster_answers(tmp_path: Path) -> None:
+    authority = CertificateAuthority.create(tmp_path / "ca", 3600, int(time.time()))
+    with closing(authority):
+        folders = CertificateFolders(authority)
+        join_once()
+        folders.issue("service:mqtt", ["127.0.0.1"], tmp_path / "broker", "", int(time.time()))
+        folders.issue("service:bridge", (), DATA / "cluster" / "bridge", "", int(time.time()))
+
+    def hang_up(listener: socket.socket) -> None:
+        listener.accept()[0].close()
+
+    def greet(listener: socket.socket) -> None:
+        with listener.accept()[0] as connection, suppress(OSError):
+            server_context(tmp_path / "broker").wrap_socket(connection, server_side=True).close()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        listener.settimeout(10)
+        write_hosts("b", own_port=listener.getsockname()[1])
+        pool.submit(greet, listener)
+        with pytest.raises(StopError, match="host b already runs at"), start():
+            pass
+
+        pool.submit(hang_up, listener)  # This is a forwarded port without a broker.
+        with start() as host:
+            assert "mqtt" in host.spawned
