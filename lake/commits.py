@@ -104,7 +104,7 @@ class Commits:
             return DeltaLog(storage, paths.table_folder(name), lake_id, parameters.snapshots_kept_s)
 
         self.clock = clock
-        self._guard: Callable[[LogState], str] | None = None
+        self.guard: Callable[[LogState], str] | None = None
         self.coordinator = Coordinator(
             log, open_delta_log, clock, holder, NEAR if storage.options() is None else REMOTE
         )
@@ -132,7 +132,7 @@ class Commits:
         `guard` gets the state just before each transaction, and the current one before rows are exposed.
         """
         guarded = copy.copy(self)
-        guarded._guard = guard  # noqa: SLF001 - a copy of this object
+        guarded.guard = guard
         return guarded
 
     def read_position(self, job: str, partition: int) -> ConsumerPosition:
@@ -212,7 +212,7 @@ class Commits:
         """
 
         def find_conflict(log_state: LogState) -> str | None:
-            if self._guard is not None and (objection := self._guard(log_state)):
+            if self.guard is not None and (objection := self.guard(log_state)):
                 return objection
             return None if prepared.find_conflict is None else prepared.find_conflict(log_state)
 
@@ -278,13 +278,13 @@ class Commits:
             FencedError: Another process has advanced one of the consumer positions.
             RetryError: The storage failed.
         """
-        return self._uncommitted.expose(appends, links, self._guard)
+        return self._uncommitted.expose(appends, links, self.guard)
 
     def open_uncommitted_writer(self) -> UncommittedAccess:
         """Return a writer for a step's uncommitted results, which are independent of `expose_uncommitted()`."""
         # The prefix hides the files from earlier releases, whose steps would take the results for committed ones.
         holder = f"step-{paths.new_id()}"
-        return UncommittedAccess(self.storage, self.coordinator, self.clock, holder, polls=False, guard=self._guard)
+        return UncommittedAccess(self.storage, self.coordinator, self.clock, holder, polls=False, guard=self.guard)
 
     def flush_uncommitted(self, chains: Collection[tuple[str, int]] | None = None) -> int:
         """Commit the uncommitted rows of all workers, or only those that advance a (job, partition) in `chains`.
