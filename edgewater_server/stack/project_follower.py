@@ -104,7 +104,7 @@ class ProjectFollower:
         if is_due:
             self._read_queries_at_s = time.monotonic() + _QUERY_FILES_INTERVAL_S
 
-        query_files = {}
+        query_files: dict[Program, dict[Path, bytes]] = {}
         for program, version in versions.items():
             if program.kind != "job":
                 query_files[program] = {}
@@ -158,7 +158,7 @@ def compute_project_digests(
 def _find_query_files(job_file: Path, version: Version) -> dict[Path, bytes]:
     """Return the SQL files that a Python job names for `job.sql()`. Running it would show them, but `up` runs none."""
     sources = [version.files[job_file], *version.module_sources.values()] if version.modules else []
-    files = {}
+    files: dict[Path, bytes] = {}
     for literal in _QUERY_FILE.findall(b"\n".join(filter(None, sources))):
         pattern = re.sub(r"(\{\w*\}|\*)+|^(?=\.sql)", "*", literal.decode()).lstrip("/")
         paths = [*job_file.parent.glob(pattern)] or [*job_file.parent.glob(f"*/{pattern}")] or [*Path().glob(pattern)]
