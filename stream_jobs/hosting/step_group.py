@@ -1,7 +1,8 @@
 """Find out which slots of a job's stateful steps belong to this process, as a member of the job's Faust group.
 
 Guarantees: the last assignment stays in force until the next one, also during an outage of the log. A process that
-cannot join the group takes all slots until it can. Two owners of a slot repeat work, but fencing lets only one commit.
+cannot join the group takes all slots until it can, except on a cluster's further host. Two owners of a slot repeat
+work, but fencing lets only one commit.
 A process whose lake the group refuses has no slots, and joins again once the members with the other lake are gone.
 
 Limits: the work is divided among at most as many processes as the log has partitions, and at most SLOTS.
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from lake.snapshots.progress import SLOTS
+from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake
 from stream_jobs.kafka_client import get_consumer_group
 from stream_jobs.lake_probe import LakeProbe
@@ -51,6 +53,7 @@ class StepGroup:
     ) -> None:
         self._lake = lake
         self._refusal = ""
+        self._may_work_alone = get_host_name() == FIRST_HOST
         self._probe = probe
         self._settings = settings
         self._job = job
@@ -66,7 +69,7 @@ class StepGroup:
         member = self._member
         if member is not None and (slots := member.slots) is not None:
             return slots
-        if self._error and not self._refusal:
+        if self._error and not self._refusal and self._may_work_alone:
             return frozenset(range(SLOTS))  # It cannot join the group, so it takes all the work.
         return frozenset()
 
@@ -101,8 +104,9 @@ class StepGroup:
             except Exception as error:  # noqa: BLE001 - Faust and aiokafka have no common base class for their errors
                 if not self._error:
                     _log.warning(
-                        "job %s takes all of its work until it can join its group: %s",
+                        "job %s takes %s of its work until it can join its group: %s",
                         self._job,
+                        "all" if self._may_work_alone else "none",
                         error,
                         exc_info=not isinstance(error, EdgewaterError),
                     )

@@ -49,9 +49,9 @@ from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.settings import WorkerSettings
 
 from .faust_assignor import FailoverAssignor
+from .group_consumer import create_group_consumer
 from .group_offsets import GroupOffsets
 from .record_buffer import ConsumedRecord
-from .request_timeout import shorten_request_timeout
 
 __all__ = ["FaustMember", "FaustSource", "RecordSink", "remove_pickle_codecs"]
 
@@ -106,8 +106,7 @@ class _DiscardingOffsetMap(dict[TP, "int | None"]):
 
 class _CountingThread(AIOKafkaConsumerThread):  # type: ignore[misc,unused-ignore]
     def _create_worker_consumer(self, transport: Any) -> Any:
-        with shorten_request_timeout(self):  # Faust has no setting for the consumer's own timeout.
-            return super()._create_worker_consumer(transport)
+        return create_group_consumer(self.app, transport)
 
     def topic_partitions(self, topic: str) -> int | None:
         """Return the number of partitions. Faust's own method knows it only in the group's leader."""

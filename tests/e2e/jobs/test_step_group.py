@@ -14,6 +14,7 @@ from aiokafka.consumer.fetcher import Fetcher
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
 from lake.snapshots.progress import SLOTS
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake
 from stream_jobs.hosting.step_group import StepGroup
 from stream_jobs.kafka_client import LogClient
@@ -62,6 +63,18 @@ def test_members_take_all_slots_without_a_log_and_divide_them_when_it_returns(ch
         until(lambda: first.get_slots() == second.get_slots() == ALL_SLOTS, what="all slots for both")
         chain.log.start()
         until(lambda: len(first.get_slots()) == len(second.get_slots()) == SLOTS // 2, what="half of the slots each")
+
+
+def test_further_host_takes_no_slots_without_a_log(chain: Chain, tmp_path: Path, monkeypatch, caplog) -> None:
+    (tmp_path / HOST_NAME_FILE).parent.mkdir()
+    (tmp_path / HOST_NAME_FILE).write_text("b")
+    monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
+    chain.log.stop()
+    with join(chain) as member:
+        until(lambda: "until it can join its group" in caplog.text, what="the failure to join")
+        assert not member.get_slots()
+        chain.log.start()
+        until(lambda: member.get_slots() == ALL_SLOTS, what="the slots from the group")
 
 
 def test_member_is_stalled_until_its_first_assignment(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
