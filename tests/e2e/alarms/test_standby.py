@@ -12,12 +12,16 @@ from typing import Any
 
 import pytest
 
+from edgewater.system.shared_files import last_good_files
+from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka_client import ensure_topics
 from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.shared_status.stack_id import STACK_ID_VARIABLE
 from tests.support.faults.link_proxy import LinkProxy
 from tests.support.forked import run
 from tests.support.ports import free_port
@@ -119,6 +123,25 @@ def test_owner_that_is_cut_from_the_log_is_fenced_once_and_stands_by(log: LogSer
         second.kill()
         alarms.raise_alarm("pump-2")
         assert alarms.list_notified() == ["pump-1", "pump-2"]
+
+
+@pytest.mark.extended
+def test_host_that_takes_over_forgets_the_addresses_of_its_earlier_term(log: LogServer, tmp_path: Path) -> None:
+    home = tmp_path / "alarms-2"
+    (home / HOST_NAME_FILE).parent.mkdir(parents=True)
+    (home / HOST_NAME_FILE).write_text("b")
+    with alarm_services(tmp_path, log.bootstrap) as alarms:
+        first = alarms.start("alarms-1", "running")
+        alarms.raise_alarm("pump-1")
+        alarms.wait_until_stored()
+        current = (tmp_path / "alarms-1" / DESTINATIONS_FILE).read_text()
+        (home / DESTINATIONS_FILE).write_text(current.replace('/"]', '/removed"]'))
+        variables_of_up = {DIRECTORY_VARIABLE: str(home), last_good_files.VARIABLE: str(home / "run" / "copies")}
+        alarms.start("alarms-2", "standby", **variables_of_up, **{STACK_ID_VARIABLE: "b"})
+
+        assert first.terminate() == 0
+        alarms.raise_alarm("pump-2")
+        assert "/removed" not in (home / DESTINATIONS_FILE).read_text()
 
 
 @pytest.mark.extended
