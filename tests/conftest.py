@@ -52,6 +52,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 os.environ.setdefault("JDK_JAVA_OPTIONS", "-XX:TieredStopAtLevel=1")
 # Each import of NumPy would start threads that spin while they wait for work.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+# A test that forgets its dummy keys then fails on loopback, instead of asking for the machine's role.
+os.environ["AWS_METADATA_ENDPOINT"] = "http://127.0.0.1:1"
 
 # In memory, where there is room: to sync and delete their thousands of files on a disk takes longer than the tests.
 _MEMORY = Path("/dev/shm")  # noqa: S108 - for folders with names of their own

@@ -149,10 +149,8 @@ class FurtherHost:
 
     def _join(self) -> None:
         from edgewater_server.hosts.joining import join_cluster
-        from edgewater_server.site.cluster_mappings import check_cluster_mappings
         from lake.transaction_log.identity import open_storage, read_identity
 
-        check_cluster_mappings(self._stack.configuration.file, self._options.directory)
         storage = open_storage(self._stack.lake)
         identity = read_identity(storage)
         lake = "" if identity is None else identity.lake_id, storage.location("")
