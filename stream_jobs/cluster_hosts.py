@@ -29,6 +29,8 @@ __all__ = [
     "Host",
     "get_cluster",
     "get_host_name",
+    "has_other_hosts",
+    "is_in_cluster",
     "qualify_name",
     "read_cluster",
     "read_host_name",
@@ -95,6 +97,20 @@ def read_cluster(directory: Path) -> Cluster | None:
 
     own_name = read_host_name(directory)
     return Cluster(directory, own_name, hosts) if any(host.name != own_name for host in hosts) else None
+
+
+def has_other_hosts(directory: Path) -> bool:
+    """Return True if the data folder is in a cluster, or may be because its list of hosts cannot be read."""
+    try:
+        return read_cluster(directory) is not None
+    except (StopError, OSError):
+        return True
+
+
+def is_in_cluster() -> bool:
+    """Return `has_other_hosts()` for the `up` that has started this process."""
+    directory = os.environ.get(DIRECTORY_VARIABLE, "")
+    return bool(directory) and has_other_hosts(Path(directory))
 
 
 def require_first_host(directory: Path) -> None:

@@ -14,7 +14,7 @@ from .subscriber_queues import SubscriberQueue
 from .subscriptions import Delivery
 from .wire.incoming import Connect, Message
 
-__all__ = ["choose_queue_type", "find_mapping_name"]
+__all__ = ["ServiceQueue", "choose_queue_type", "find_mapping_name"]
 
 _MAPPING_ID_PREFIX = "edgewater-mapping-"
 _BRIDGE_PREFIXES = [topic_filter.partition("+")[0] for topic_filter in shard_filters()]

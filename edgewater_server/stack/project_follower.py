@@ -20,7 +20,7 @@ from edgewater.settings.project import read_project_timezone
 from edgewater.system.shared_files.last_good_files import reading_copies
 from edgewater_server.site.configuration import ALARM_SETTINGS
 from lake.compaction.retention_policy import parse_retention
-from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
+from stream_jobs.cluster_hosts import FIRST_HOST, has_other_hosts, read_host_name
 from stream_jobs.project import digests
 from stream_jobs.project.digests import SETTINGS, ProjectDigests, compute_digest
 from stream_jobs.worker.settings import WorkerSettings
@@ -65,7 +65,7 @@ class ProjectFollower:
 
         try:
             self._is_further = read_host_name(stack.directory) != FIRST_HOST
-            self._is_in_cluster = self._is_further or digests.has_other_hosts(stack.directory)
+            self._is_in_cluster = self._is_further or has_other_hosts(stack.directory)
             if self._is_in_cluster and self.is_complete:
                 self._exchange_digests()
         except (EdgewaterError, OSError) as error:

@@ -16,12 +16,11 @@ from pathlib import Path
 
 import msgspec
 
-from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.status.jobs import ProjectDifference
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.shared_files import last_good_files
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, read_cluster
+from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name
 from stream_jobs.failover import BROKEN_AFTER_S
 
 __all__ = [
@@ -41,7 +40,6 @@ __all__ = [
     "describe_difference",
     "get_digests_folder",
     "get_job_digest",
-    "has_other_hosts",
     "is_further_host",
     "measure_project_link",
     "read_digests",
@@ -119,14 +117,6 @@ def get_job_digest() -> str:
 
 def is_further_host() -> bool:
     return get_host_name() != FIRST_HOST
-
-
-def has_other_hosts(directory: Path) -> bool:
-    """Return True if the data folder is in a cluster, or may be because its list of hosts is damaged."""
-    try:
-        return read_cluster(directory) is not None
-    except StopError:
-        return True
 
 
 def measure_project_link(*parts: str) -> dict[str, float]:

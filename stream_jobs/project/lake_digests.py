@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
-from pathlib import Path
 
 from edgewater.errors import FencedError
 from edgewater.status.jobs import ProjectDifference
@@ -21,7 +20,7 @@ from edgewater.status.periodic import PeriodicCheck
 from lake.commits import Commits
 from lake.snapshots.progress import ProgressStore
 from lake.transaction_log.log_state import LogState, PositionState
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, get_host_name
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, get_host_name, is_in_cluster
 
 from .digests import (
     FIRST_FILE,
@@ -31,7 +30,6 @@ from .digests import (
     decode_digests,
     describe_difference,
     get_digests_folder,
-    has_other_hosts,
     is_further_host,
     read_digests,
     write_digests,
@@ -63,8 +61,7 @@ class _StoredDigests:
 
 
 def _read_digests_to_store() -> ProjectDigests | None:
-    directory = os.environ.get(DIRECTORY_VARIABLE)
-    if not directory or is_further_host() or not has_other_hosts(Path(directory)):
+    if is_further_host() or not is_in_cluster():
         return None
     return read_digests(get_digests_folder() / OWN_FILE)
 

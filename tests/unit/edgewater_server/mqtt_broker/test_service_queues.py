@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
 import pytest
 
 from edgewater_server.mqtt_broker.acl import AccessControlList, parse_grants
 from edgewater_server.mqtt_broker.connection import Credentials
 from edgewater_server.mqtt_broker.service_queues import choose_queue_type
 from edgewater_server.mqtt_broker.subscriber_queues import SubscriberQueue
+from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_publish
 from tests.support.fakes.journaling_broker import (
     list_journals,
@@ -55,6 +57,25 @@ def test_full_queue_delays_the_publisher_only_for_a_service(tmp_path, client_id,
                 await subscriber.send(encode_packet(0x40, subscriber.messages[-1].packet_id.to_bytes(2)))
             assert [int(message.payload) for message in subscriber.messages] == list(range(10 if is_service else 3))
             assert broker.refusals.status_fields()["dropped"] == (0 if is_service else 7)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_cluster", [True, False])
+def test_bridge_of_a_lost_host_is_cut_off_without_a_problem_of_its_own(tmp_path, monkeypatch, is_cluster):
+    monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
+    if is_cluster:
+        (tmp_path / HOSTS_FILE).parent.mkdir()
+        (tmp_path / HOSTS_FILE).write_bytes(msgspec.json.encode([Host("first", "a:1"), Host("b", "b:1")]))
+
+    async def scenario():
+        async with run_broker(tmp_path, "", **LIMITS | {"stall_timeout_s": 0.1}) as broker:
+            broker.router.set_access(AccessControlList(parse_grants("%u read #")), ())
+            await subscribe(broker, "edgewater/batch/1/pump", "any", Credentials(certificate_name="service:bridge"))
+            await flood(broker, "edgewater/batch/1/pump")
+            while broker.router.received < 10:  # noqa: ASYNC110 - the broker has no event for this
+                await asyncio.sleep(0.05)
+            assert (broker.refusals.status_fields()["last_drop"] is None) == is_cluster
 
     asyncio.run(scenario())
 
