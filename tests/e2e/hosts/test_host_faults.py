@@ -40,7 +40,7 @@ def break_and_recover(cluster: HostCluster, fault: str, host: str, other: str) -
     times_s = check_resumption(cluster, cluster.devices[AGENTS[0]], *AGENTS[1:], f"meter-{other}")
     assert max(times_s.values()) <= RESUMPTION_S, times_s
     if fault in ("kill", "cable"):
-        cluster.wait_for_problems(other, rf"\b{host}\b")
+        cluster.wait_for_problems(other, f"^host {host} is lost")
     cluster.recover(host)
 
 
@@ -52,7 +52,7 @@ def edit(cluster: HostCluster) -> None:
 
     cluster.stop("c")
     cluster.start("c")
-    cluster.wait_for_problems("b", rf"\bc\b.*{JOB_FILE}|{JOB_FILE}.*\bc\b")
+    cluster.wait_for_problems("b", f"^host c differs .* in {JOB_FILE}")
     wait_for_new_rows(cluster)
     assert "highest" in cluster.query("totals", "FROM totals")[0]
     cluster.hosts["c"].run("git pull -q")

@@ -32,7 +32,7 @@ def test_second_host_joins_does_no_harm_while_stale_and_carries_on_without_the_f
         cluster.add_fixed_agent("valve", "b")
         wait_for_new_rows(cluster)
         assert "temperature" in json.dumps(json.loads(first.run(f'python -c "{CALL}"')))
-        cluster.wait_for_problems("first", rf"\bb\b.*{JOB_FILE}|{JOB_FILE}.*\bb\b")
+        cluster.wait_for_problems("first", f"^host b differs .* in {JOB_FILE}")
         assert "highest" in cluster.query("totals", "FROM totals")[0]
 
         cluster.push()
@@ -48,7 +48,7 @@ def test_second_host_joins_does_no_harm_while_stale_and_carries_on_without_the_f
         cluster.kill("first")
         door.set_paused(True)
         check_resumption(cluster, pump, "valve")
-        cluster.wait_for_problems("b", r"\bfirst\b")
+        cluster.wait_for_problems("b", "^host first is lost")
         until(lambda: count_events(cluster, "silent", "door", "raised") > silence_count, DEADLINE_S, "door's silence")
 
         cluster.recover("first")
