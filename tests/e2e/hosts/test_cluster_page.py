@@ -89,17 +89,13 @@ def erase_while_a_host_is_away(cluster: HostCluster) -> None:
     accepted_count = len(tenant.list_accepted())
     until(lambda: len(tenant.list_accepted()) > accepted_count + 3, what="messages that only the journal has")
     cluster.kill("c")
-    tenant.stop()
-    del cluster.devices["tenant"]
-
-    cluster.first.run("edgewater devices erase tenant --yes")
+    cluster.erase_sensor("tenant")
     cluster.recover("c")
 
     # The journal is read in order, so the erased messages have passed when this sensor's arrive.
     cluster.devices["meter"].address = cluster.hosts["c"].machine.address
     wait_for_new_rows(cluster, "meter")
     check_each_row_once(cluster)
-    assert read_numbers(cluster)["tenant"] == read_numbers(cluster, "counted")["tenant"] == []
 
 
 def revoke_a_sensor_and_retire_a_host(cluster: HostCluster, operator: Operator) -> None:
@@ -149,7 +145,6 @@ def test_lived_project_grows_to_three_hosts_and_survives_their_losses(tmp_path: 
 
         assert operator.commands == []
         check_each_row_once(cluster)
-        assert read_numbers(cluster)["tenant"] == []
         assert cluster.devices["meter"].is_refused
         assert all(agent.program.process.poll() is None for agent in agents)
         versions = {entry["device"]: entry["agent_version"] for entry in cluster.read_status("b")["devices"]["devices"]}

@@ -20,6 +20,8 @@ from tests.support.wait import DEADLINE_S, until
 __all__ = ["Computer", "Program"]
 
 _BOOT = 'mount --bind "$1" "$2" && mount --bind "$3" /etc/hosts && echo booted && while :; do sleep 1000 & wait; done'
+_SENDING_STATES = ("04", "09", "0B")
+"""FIN_WAIT1, LAST_ACK and CLOSING."""
 
 
 def _find_child(pid: int) -> int:
@@ -103,6 +105,17 @@ class Computer:
             process.wait(DEADLINE_S)
         self._programs.clear()
         self._init = None
+
+    def drop_connections(self) -> None:
+        """Make the kernel forget what killed processes have left to send. Call this while the cable is cut."""
+        setting = "/proc/sys/net/ipv4/tcp_orphan_retries"
+        self.machine.run("sh", "-c", f"echo 1 > {setting}")
+        sockets = Path(f"/proc/{self.machine.holder}/net/tcp")
+        until(
+            lambda: not any(line.split()[3] in _SENDING_STATES for line in sockets.read_text().splitlines()),
+            what="the end of the orphaned connections",
+        )
+        self.machine.run("sh", "-c", f"echo 0 > {setting}")
 
     def _build_command(self, line: str) -> list[str]:
         folder = self.folder if self.project.exists() else self._home

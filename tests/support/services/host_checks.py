@@ -126,7 +126,10 @@ def check_each_row_once(cluster: HostCluster) -> None:
         counts = {name: len(device.list_accepted()) for name, device in cluster.devices.items()}
         cluster.note(f"accepted numbers: {counts}; differences: {differences}")
     for table in ("skipped", "dead_letters"):
-        assert cluster.query(table, f"FROM {table}") == []
+        rows = cluster.query(table, f"FROM {table}")
+        if cluster.erased:  # A mapping reports a waiting batch that had only rows of an erased device.
+            rows = [row for row in rows if not (row["reason"] == "dropped" and row["device"].startswith("mapping."))]
+        assert not rows, (table, rows)
     for device in cluster.devices.values():
         device.set_paused(False)
 
@@ -137,6 +140,9 @@ def _list_differences(cluster: HostCluster) -> Iterable[str]:
     for row in cluster.query("counted", "SELECT device, position FROM counted ORDER BY ALL"):
         positions[row["device"]].append(row["position"])
 
+    yield from (
+        f"{name}: erased, but stored" for name in cluster.erased if stored[name] or counted[name] or totals[name]
+    )
     for name, device in cluster.devices.items():
         numbers = stored[name]
         wrong_numbers = {

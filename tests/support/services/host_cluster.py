@@ -110,6 +110,7 @@ class HostCluster:
         self.field = Computer(self.network, "field", exits)
         self.ups: dict[str, Program] = {}
         self.devices: dict[str, NumberedAgent | NumberedSensor] = {}
+        self.erased: list[str] = []
         self.lake = str(self.first.project / "edgewater-data" / "lake")
         self.repository = directory / "plant.git"
         self._create_project()
@@ -232,6 +233,8 @@ class HostCluster:
     def reconnect(self, name: str) -> None:
         """End a host's cuts, and switch it on if it is off. This does not start `up`."""
         host = self.hosts[name]
+        if not host.is_on:
+            host.drop_connections()
         self.network.heal(host.machine)
         for node in self._list_own_nodes(name):
             if host.is_on:
@@ -271,6 +274,11 @@ class HostCluster:
         self._exits.callback(sensor.stop)
         self.devices[name] = sensor
         return sensor
+
+    def erase_sensor(self, name: str) -> None:
+        self.devices.pop(name).stop()
+        self.first.run(f"edgewater devices erase {name} --yes")
+        self.erased.append(name)
 
     # What arrives
 
