@@ -130,6 +130,7 @@ def lose_and_restore_the_first_host(cluster: HostCluster, operator: Operator) ->
 def test_lived_project_grows_to_three_hosts_and_survives_their_losses(tmp_path: Path) -> None:
     release = released_program(RELEASE_WITHOUT_STANDBYS)
     with host_cluster(tmp_path) as cluster:
+        cluster.commit_often()
         cluster.start("first")
         agents = cluster.add_agent("pump-1"), cluster.add_agent("old", release)
         cluster.add_sensor("meter")

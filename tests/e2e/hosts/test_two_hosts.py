@@ -19,6 +19,7 @@ CALL = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8090/d/val
 def test_second_host_joins_does_no_harm_while_stale_and_carries_on_without_the_first(tmp_path: Path) -> None:
     with host_cluster(tmp_path) as cluster:
         first, second = cluster.first, cluster.hosts["b"]
+        cluster.commit_often()
         cluster.use_kafka_and_bucket()
         cluster.clone("b")
         cluster.add_column("highest")

@@ -147,6 +147,11 @@ class HostCluster:
         self.lake = BUCKET
         self.push()
 
+    def commit_often(self) -> None:
+        """Save the 30 s for which a worker collects few rows by default before it writes to a bucket."""
+        for host in self.hosts.values():
+            host.environment["EDGEWATER_WORKER__COMMIT_INTERVAL_S"] = "1"
+
     def add_column(self, column: str) -> None:
         """Give the job's table `totals` another column, on the first host only."""
         job = self.first.project / JOB_FILE
