@@ -66,6 +66,7 @@ def upgrade(cluster: HostCluster) -> None:
 
 
 def start_three_hosts(cluster: HostCluster) -> None:
+    cluster.commit_often()  # By default, a row and its results take up to a minute even without a fault.
     cluster.use_kafka_and_bucket()
     cluster.start("first")
     for host in HOSTS:
