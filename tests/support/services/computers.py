@@ -20,6 +20,7 @@ from tests.support.wait import DEADLINE_S, until
 __all__ = ["Computer", "Program"]
 
 _BOOT = 'mount --bind "$1" "$2" && mount --bind "$3" /etc/hosts && echo booted && while :; do sleep 1000 & wait; done'
+_ORPHAN_RETRIES = "/proc/sys/net/ipv4/tcp_orphan_retries"
 _SENDING_STATES = ("04", "09", "0B")
 """FIN_WAIT1, LAST_ACK and CLOSING."""
 
@@ -100,6 +101,7 @@ class Computer:
         """Kill all processes at once. The kernel does that when the first one of their namespace dies."""
         if self._init is None:
             return
+        self.machine.run("sh", "-c", f"echo 1 > {_ORPHAN_RETRIES}")
         os.kill(self._init_pid, signal.SIGKILL)
         for process in (*(program.process for program in self._programs), self._init):
             process.wait(DEADLINE_S)
@@ -107,15 +109,13 @@ class Computer:
         self._init = None
 
     def drop_connections(self) -> None:
-        """Make the kernel forget what killed processes have left to send. Call this while the cable is cut."""
-        setting = "/proc/sys/net/ipv4/tcp_orphan_retries"
-        self.machine.run("sh", "-c", f"echo 1 > {setting}")
+        """Wait until the kernel forgets what killed processes have left to send. Call this while the cable is cut."""
         sockets = Path(f"/proc/{self.machine.holder}/net/tcp")
         until(
             lambda: not any(line.split()[3] in _SENDING_STATES for line in sockets.read_text().splitlines()),
             what="the end of the orphaned connections",
         )
-        self.machine.run("sh", "-c", f"echo 0 > {setting}")
+        self.machine.run("sh", "-c", f"echo 0 > {_ORPHAN_RETRIES}")
 
     def _build_command(self, line: str) -> list[str]:
         folder = self.folder if self.project.exists() else self._home
