@@ -102,7 +102,7 @@ def read_cluster(directory: Path) -> Cluster | None:
 def has_other_hosts(directory: Path) -> bool:
     """Return True if the data folder is in a cluster, or may be because its list of hosts cannot be read."""
     try:
-        return read_cluster(directory) is not None
+        return read_host_name(directory) != FIRST_HOST or read_cluster(directory) is not None
     except (StopError, OSError):
         return True
 

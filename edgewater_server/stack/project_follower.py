@@ -65,7 +65,7 @@ class ProjectFollower:
 
         try:
             self._is_further = read_host_name(stack.directory) != FIRST_HOST
-            self._is_in_cluster = self._is_further or has_other_hosts(stack.directory)
+            self._is_in_cluster = has_other_hosts(stack.directory)
             if self._is_in_cluster and self.is_complete:
                 self._exchange_digests()
         except (EdgewaterError, OSError) as error:

@@ -1,4 +1,4 @@
-"""Decide which hosts of a cluster run a mapping. No I/O, apart from `is_in_cluster()`."""
+"""Decide which hosts of a cluster run a mapping. No I/O."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from collections.abc import Iterable, Sequence
 from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
 from edgewater.system.network.listen_addresses import is_loopback
-from stream_jobs.cluster_hosts import FIRST_HOST, get_cluster, get_host_name
 
 from .definition.rules import Mapping
 from .stack_journal import is_same_broker
 
-__all__ = ["Placement", "describe_mixed_brokers", "is_in_cluster", "place_mapping", "refuse_mixed_brokers"]
+__all__ = ["Placement", "describe_mixed_brokers", "place_mapping", "refuse_mixed_brokers"]
 
 
 class Placement(enum.Enum):
@@ -22,11 +21,6 @@ class Placement(enum.Enum):
     FIRST_HOST = "first host"
     """The source is on loopback, which means the first host's."""
     ELECTED = "elected"
-
-
-def is_in_cluster() -> bool:
-    """Return True if this process's `up` is one of several hosts. A further host never takes itself to be alone."""
-    return get_host_name() != FIRST_HOST or get_cluster() is not None
 
 
 def place_mapping(mapping: Mapping, default_urls: str, own_url: str) -> Placement:

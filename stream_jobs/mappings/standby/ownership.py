@@ -21,10 +21,10 @@ from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.notices import Notice
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, qualify_name
+from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, is_in_cluster, qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.mappings.placement import Placement, is_in_cluster, place_mapping
+from stream_jobs.mappings.placement import Placement, place_mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.sources import MappingSources
