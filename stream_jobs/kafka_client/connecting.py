@@ -1,13 +1,14 @@
 """Connect kafka-python's clients, and explain why a server refuses them.
 
 Limits: a server that is not listening is detected within 2 s (`reachability.py`), and one that does not respond within
-BOOTSTRAP_TIMEOUT_MS.
+BOOTSTRAP_TIMEOUT_MS. If there are several, the first one that is tried gets _FIRST_ATTEMPT_MS on top of that.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ssl
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -27,6 +28,7 @@ from .reachability import (
 __all__ = ["BOOTSTRAP_TIMEOUT_MS", "RECONNECT_BACKOFF_MAX_MS", "as_connection", "create_client"]
 
 BOOTSTRAP_TIMEOUT_MS = 5_000
+_FIRST_ATTEMPT_MS = 2_000
 RECONNECT_BACKOFF_MAX_MS = 500
 """A restarted node is found within this time. By default, kafka-python would wait up to 30 s."""
 
@@ -47,6 +49,7 @@ class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
         self._on_connection = on_connection
         self._last: dict[Any, Any] = {}
         self._login_error: Exception | None = None
+        self._first_attempt: tuple[Any, float] | None = None
         self.has_answered = False
         """Whether a server has completed the first exchange of a connection."""
         super().__init__(net, **configs)
@@ -54,6 +57,8 @@ class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
     def get_connection(self, node_id: Any, *args: Any, **kwargs: Any) -> Any:
         if self._login_error is not None and not self.bootstrapped:
             raise self._login_error
+        if not self.bootstrapped and len(self.cluster.bootstrap_brokers()) > 1 and kwargs.get("timeout_ms"):
+            kwargs["timeout_ms"] = self._limit_attempt_ms(node_id, kwargs["timeout_ms"])
         connection = super().get_connection(node_id, *args, **kwargs)
         if connection is not self._last.get(node_id):
             self._last[node_id] = connection
@@ -62,6 +67,17 @@ class _NotifyingConnectionManager(KafkaConnectionManager):  # type: ignore[misc]
             connection.init_future.add_both(self._on_initialized)
             self._on_connection()
         return connection
+
+    def _limit_attempt_ms(self, node_id: Any, timeout_ms: float) -> float:
+        """Leave time for another server. kafka-python would spend it all on a random one, which may be lost."""
+        if self._first_attempt is None:
+            self._first_attempt = node_id, time.monotonic()
+            return min(timeout_ms, _FIRST_ATTEMPT_MS)
+
+        first_node_id, started_s = self._first_attempt
+        if node_id == first_node_id and (time.monotonic() - started_s) * 1000 >= _FIRST_ATTEMPT_MS:
+            raise kafka_errors.NodeNotReadyError(node_id)
+        return timeout_ms
 
     def _on_initialized(self, result: object) -> None:
         self.has_answered |= not isinstance(result, Exception)
@@ -116,8 +132,9 @@ def create_client(
         return net_clients[-1]
 
     probe_servers(connection, context)
+    timeout_ms = BOOTSTRAP_TIMEOUT_MS + (_FIRST_ATTEMPT_MS if "," in connection.bootstrap_servers else 0)
     try:
-        client = client_class(kafka_client=create_net_client, bootstrap_timeout_ms=BOOTSTRAP_TIMEOUT_MS, **configs)
+        client = client_class(kafka_client=create_net_client, bootstrap_timeout_ms=timeout_ms, **configs)
     except (kafka_errors.KafkaError, OSError) as error:
         # A client that cannot connect would leak its thread and sockets.
         for net_client in net_clients:

@@ -41,6 +41,10 @@ def break_and_recover(cluster: HostCluster, fault: str, host: str, other: str) -
     assert max(times_s.values()) <= RESUMPTION_S, times_s
     if fault in ("kill", "cable"):
         cluster.wait_for_problems(other, f"^host {host} is lost")
+    if fault == "other host":  # Rows that were on their way may have hidden the cut so far.
+        cluster.wait_for_problems(other, "cannot reach host")
+        times_s = check_resumption(cluster, cluster.devices[AGENTS[0]], *AGENTS[1:])
+        assert max(times_s.values()) <= RESUMPTION_S, times_s
     cluster.recover(host)
 
 
