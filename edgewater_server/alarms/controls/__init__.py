@@ -1,0 +1,1 @@
+"""Controls: compute the value that each actuator should have, and send it until it is confirmed."""
