@@ -40,7 +40,20 @@ SECTIONS = {
 }
 """The `module:class` of each section's settings, in the order in which data passes through the services."""
 
-TABLES = ("alarm", "alarms", "calls", "home_assistant", "jobs", "mail", "mappings", "project", "results", "to", "up")
+TABLES = (
+    "alarm",
+    "alarms",
+    "calls",
+    "controls",
+    "home_assistant",
+    "jobs",
+    "mail",
+    "mappings",
+    "project",
+    "results",
+    "to",
+    "up",
+)
 """The other tables of a settings file, which their services parse themselves."""
 
 

@@ -24,7 +24,7 @@ from stream_jobs.kafka_connection import load_log_connection
 
 __all__ = ["ALARM_SETTINGS", "ALARM_TABLES", "StackConfig", "as_environment"]
 
-ALARM_TABLES = ("alarms", "results", "home_assistant")
+ALARM_TABLES = ("alarms", "results", "home_assistant", "controls")
 """The alarms service is started if the file has one of these tables."""
 ALARM_SETTINGS = (*ALARM_TABLES, "alarm", "mail", "to")
 """All tables that the alarms service reads."""
@@ -76,7 +76,7 @@ class StackConfig:
 
     @property
     def has_alarms(self) -> bool:
-        """Whether the file has alarm rules, result exports or Home Assistant settings."""
+        """Whether the file has alarm rules, controls, result exports or Home Assistant settings."""
         return any(self._tables.get(name) for name in ALARM_TABLES)
 
     @property

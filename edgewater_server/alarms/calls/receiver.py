@@ -17,7 +17,7 @@ from edgewater.tls.identity import read_certificate_info
 from edgewater_server.alarms.definition.config_types import FIELD, parse_seconds
 from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
-__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "check_repeat_is_safe", "parse_call_receiver"]
+__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "check_repeat_is_safe", "parse_call_receiver", "parse_function"]
 
 ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
 _PATH = re.compile(r"[\w.~/-]*", re.ASCII)
@@ -45,14 +45,21 @@ class CallReceiver:
         return find_call_rule(rules, self.caller, self.function.partition("/")[0], device)
 
 
-def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
-    """Parse the section `[to.NAME]`. Raise SettingsError, with the line, if it is invalid."""
-    function, device, identity = map(table.text, ("call", "device", "identity"))
+def parse_function(table: TomlTable) -> str:
+    """Return the function and the path in `call`. Raise SettingsError, with the line, if they are invalid."""
+    function = table.text("call")
     function_name, _, path = function.partition("/")
     with table.errors_at("call"):
         check_function(function_name)
     if not _PATH.fullmatch(path):
         table.fail(f"the path {quote_value(path)} may have only letters, digits and _ . ~ / -", "call")
+    return function
+
+
+def parse_call_receiver(name: str, table: TomlTable) -> CallReceiver:
+    """Parse the section `[to.NAME]`. Raise SettingsError, with the line, if it is invalid."""
+    function = parse_function(table)
+    device, identity = map(table.text, ("device", "identity"))
     if "device" in table:
         with table.errors_at("device"):
             check_device(device)

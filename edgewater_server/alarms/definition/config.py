@@ -1,8 +1,8 @@
-"""Parse and validate the alarm rules, receivers and results of a settings file. keys.py lists their keys.
+"""Parse and validate the alarm rules, receivers, controls and results of a settings file. keys.py has their keys.
 
 Guarantees: a file with any error is rejected completely.
 
-Limits: ALARMS_MAX alarm rules and RECEIVERS_MAX receivers.
+Limits: ALARMS_MAX alarm rules, RECEIVERS_MAX receivers and CONTROLS_MAX controls.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from lake.snapshots.saved_queries import parse_query
 
 from .conditions import parse_condition
 from .config_types import AlarmRule, Receiver, ResultExport
+from .control_config import ControlParser
+from .controls import Control
 from .keys import CONDITION_KEYS, HOME_ASSISTANT_KEYS, RESULT_KEYS, RULE_KEYS
 from .receiver_config import ReceiverParser
 from .schedules import WeeklySchedule
@@ -46,7 +48,7 @@ _KEYS = (*RULE_KEYS, *CONDITION_KEYS)
 
 
 class AlarmConfig:
-    """The alarm rules, receivers and results of one settings file.
+    """The alarm rules, receivers, controls and results of one settings file.
 
     The constructor raises SettingsError for the first error, with the file and the line. Receivers' addresses that
     cannot work are listed in `address_errors` instead.
@@ -83,7 +85,10 @@ class AlarmConfig:
         self.receivers = receivers.parse_receivers()
         self.address_errors = receivers.address_errors
         self.calls = receivers.parse_call_receivers()
-        self.call_rules = parse_call_rules(top) if self.calls else []
+        controls = ControlParser(top, file.parent, receivers)
+        self.controls: dict[str, Control] = controls.controls
+        has_calls = self.calls or any(control.call for control in self.controls.values())
+        self.call_rules = parse_call_rules(top) if has_calls else []
         for name, call in self.calls.items():
             with skip_on_error():
                 check_repeat_is_safe(call, self.call_rules, top.table("to").table(name))
@@ -93,7 +98,7 @@ class AlarmConfig:
         self.alarms: dict[str, AlarmRule] = {}
         for table in alarms:
             with skip_on_error():
-                alarm = self._parse_rule(table)
+                alarm = self._parse_rule(table, controls)
                 if alarm.name in self.alarms:
                     table.fail(f"there are two alarms named {quote_value(alarm.name)}; rename one", "name")
                 self.alarms[alarm.name] = alarm
@@ -193,22 +198,27 @@ class AlarmConfig:
     def _has_call(self, table: TomlTable) -> bool:
         return any(receiver in self.calls for receiver in table.texts("to"))
 
-    def _parse_selector(self, table: TomlTable) -> Selector:
+    def _parse_selector(self, table: TomlTable, *, is_acting: bool) -> Selector:
         # Setting a gateway's site must not by itself move the valves of its children.
-        inherits = table.flag("inherit") if "inherit" in table else not self._has_call(table)
+        inherits = table.flag("inherit") if "inherit" in table else not is_acting
         return msgspec.structs.replace(read_selector(table), own_values_only=not inherits)
 
-    def _parse_rule(self, table: TomlTable) -> AlarmRule:
+    def _parse_rule(self, table: TomlTable, controls: ControlParser) -> AlarmRule:
         if not (name := table.text("name")):
             table.fail('this alarm has no name; write name = "..."')
 
         condition = parse_condition(table)
+        needs_receivers = "to" in table or not ("set" in table or "force" in table)
         return AlarmRule(
             name=name,
-            to=self._parse_receiver_names(table, name, with_patterns=True),
+            to=self._parse_receiver_names(table, name, with_patterns=True) if needs_receivers else (),
             has_call=self._has_call(table),
             severity=table.text("severity", "warning", "info", "critical"),
-            watches=self._parse_selector(table),
+            # A control narrows only `acting`, or adding `set` would end the open alarms of a gateway's children.
+            watches=self._parse_selector(table, is_acting=self._has_call(table)),
+            acting=self._parse_selector(table, is_acting=True),
+            sets=controls.parse_actions(table, "set"),
+            forces=controls.parse_actions(table, "force"),
             hours=self._parse_schedule(table, "hours"),
             **condition,
         )

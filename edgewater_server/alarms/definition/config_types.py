@@ -22,6 +22,7 @@ __all__ = [
     "FIELD",
     "AlarmRule",
     "Change",
+    "ControlValue",
     "DeviceDetails",
     "Receiver",
     "ResultExport",
@@ -34,6 +35,9 @@ __all__ = [
 
 FIELD = re.compile(r"\{([\w.]+)\}")
 _FIELD_CHARACTERS_MAX = 200
+
+ControlValue = str | float
+"""The text "on" or "off", or a finite number."""
 
 DeviceDetails = Callable[[str], Mapping[str, str]]
 """A function that returns the values that the device registry has for a device."""
@@ -94,7 +98,12 @@ class AlarmRule:
     kind: RuleKind
     to: tuple[str, ...]
     has_call: bool = False
-    """Whether one of `to` calls a function, which needs an alarm for each device."""
+    """Whether one of `to` calls a function."""
+    sets: tuple[tuple[str, ControlValue], ...] = ()
+    """The controls of `set`, with their values. `Control.find_target()` gives the device."""
+    forces: tuple[tuple[str, ControlValue], ...] = ()
+    acting: Selector = ALL
+    """The part of `watches` whose alarms count for `sets` and `forces`."""
     severity: str = "warning"
     watches: Selector = ALL
     reading: str = ""
@@ -131,6 +140,15 @@ class AlarmRule:
     every_s: float = 60.0
     condition: str = ""
     """A description of the condition, for display."""
+
+    @property
+    def moves_machines(self) -> bool:
+        """Whether the rule has a call or a control, which needs an alarm for each device."""
+        return bool(self.has_call or self.sets or self.forces)
+
+    def acts_for(self, device: str, details: Mapping[str, str]) -> bool:
+        """Return False if an alarm changes no control, because `device` is selected only through its gateway."""
+        return self.acting.matches(device, details) or not self.watches.matches(device, details)
 
     @property
     def follows_kind(self) -> bool:

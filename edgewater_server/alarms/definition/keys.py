@@ -1,6 +1,6 @@
-"""The keys of `[[alarms]]`, `[to.NAME]`, `[mail]`, `[[results]]` and `[home_assistant]`, each with its meaning.
+"""The keys of `[[alarms]]`, `[to.NAME]`, `[controls.NAME]`, `[mail]`, `[[results]]` and `[home_assistant]`.
 
-The parsers accept exactly these keys, and `make reference` prints them in docs/reference/keys.md.
+The parsers accept exactly these keys, and `make reference` prints them with their meanings in docs/reference/keys.md.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ __all__ = [
     "BROKER_KEYS",
     "CALL_KEYS",
     "CONDITION_KEYS",
+    "CONTROL_KEYS",
     "HOME_ASSISTANT_KEYS",
     "MAIL_KEYS",
     "RECEIVER_KINDS",
@@ -23,14 +24,17 @@ RULE_KEYS = {
     "name": "Required. It identifies the rule.",
     **SELECTOR_KEYS,
     "inherit": "Whether `site` and `label` also select the children that have them from their gateway. The default is "
-    "`true`, except for a rule with a call.",
+    "`true`, except for a rule with a call. The alarms of such children change a control only with `inherit = true`.",
     "hours": 'A schedule such as `"22:00-06:00"`, `"Sat-Sun"` or `"Mon-Fri 18:00-07:00"`, or a list of them, in the '
     "`timezone` of the section `[alarm]`, or else of `[project]`.",
     "severity": '`"info"`, `"warning"` (the default) or `"critical"`.',
     "text": "The message, with `{name} {device} {site} {label.kind} {reading} {value} {unit} {bound} {since}` and the "
     "columns of `sql`.",
-    "to": "Required. The name of a receiver, a pattern such as `customer-*`, or a list of them. With `[]`, the "
-    "alarm is only listed.",
+    "to": "Required, except with `set` or `force`. The name of a receiver, a pattern such as `customer-*`, or a list "
+    "of them. With `[]`, the alarm is only listed.",
+    "set": 'The values of controls while the condition holds, as in `{ pump = "on" }`, unless a person has chosen '
+    "others. Each control needs a `default`. If it names one device, the rule needs `device`, `site` or `label`.",
+    "force": "Like `set`, but it also overrides people and changes at the device.",
 }
 """The keys of every rule."""
 
@@ -120,6 +124,33 @@ CALL_KEYS = {
     "`[[calls]]` is `@local`.",
 }
 """The keys of a receiver that calls a function on a device."""
+
+CONTROL_KEYS = {
+    "device": "Required. The device, or a pattern such as `radiator-*`. With a pattern, an alarm acts only on its own "
+    "device.",
+    "call": 'The function that sets the value, with a path for a web application: `"plc/setpoint"`. A control has '
+    "either `call` or `mqtt`.",
+    "mqtt": "The topic of the commands, such as `cmnd/{device}/POWER`. It needs `confirm` or `repeat`.",
+    "on": "For a switch, the arguments of the function, as in `{ closed = true }`, or the MQTT payload. A text is "
+    "published as it is, and anything else as JSON.",
+    "off": "The same for switching off.",
+    "send": 'For a number, the arguments or the payload. `"{value}"` stands for a whole JSON value, as in '
+    '`{ level = "{value}" }`, or for the whole payload.',
+    "range": "Required with `send`. The lowest and the highest value, as in `[5, 25]`.",
+    "default": 'The value when no alarm or person wants another: `"on"`, `"off"` or a number. It is sent only after '
+    "the control has had another value, or *Auto*.",
+    "confirm": "The reading in which the device reports the value. Without it, a function's success confirms it.",
+    "repeat": 'Send the wanted value again at this interval, as in `"1m"`, even if it is confirmed.',
+    "hand_for": 'With a `default`, how long a person\'s value lasts (`"2h"`). *Off* lasts until it is changed.',
+    "expires": 'A rule\'s `set` lapses if its threshold or state has had no reading for that long (`"10m"`).',
+    "users": "The viewers who may use it in the console: a name or a list, with `*` as a wildcard. The default is "
+    "none. Editors may use every control.",
+    **BROKER_KEYS,
+    "server": "Another broker, as `mqtt://host`, or `mqtts://host` for TLS. The default is all of the stack's brokers.",
+    "user": "The user name for `server`.",
+    "identity": f"{BROKER_KEYS['identity']} It is for `server`, or with `call`, for the HTTP gateway.",
+}
+"""The keys of `[controls.NAME]`."""
 
 MAIL_KEYS = {
     "server": 'Required. `"smtp://host:587"` for STARTTLS, or `"smtps://host:465"` for TLS.',

@@ -223,7 +223,7 @@ class NoDataEvaluator:
     ) -> None:
         """Replace the alarms that are not among the `earlier` ones by those of their buses."""
         new = [occurrence for key, occurrence in self._silent.items() if key not in earlier]
-        if not new or watches.rule.together == "none" or watches.rule.has_call:
+        if not new or watches.rule.together == "none" or watches.rule.moves_machines:
             return
         watched = {name: [child for child in children if watches(child.name)] for name, children in by_gateway.items()}
         for name in self._buses.absorb(new, watched):

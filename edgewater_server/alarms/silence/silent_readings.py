@@ -226,7 +226,7 @@ class SilentReadingEvaluator:
 
     def _open_bus_alarms(self, rule: AlarmRule, overdue: list[Occurrence], current: _Pass) -> set[str]:
         """Return the children whose bus has, or is about to get, one alarm for all of them."""
-        if rule.together == "none" or rule.has_call or not any(get_gateway(item.device) for item in overdue):
+        if rule.together == "none" or rule.moves_machines or not any(get_gateway(item.device) for item in overdue):
             return set()
 
         watched = {

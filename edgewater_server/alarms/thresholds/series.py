@@ -228,7 +228,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             run.set_trigger(alarm, value)
 
         is_missing = not is_triggered and is_unavailable(value)
-        if is_missing and run.raised and alarm.has_call:
+        if is_missing and run.raised and alarm.moves_machines:
             return None  # A leak sensor that drowns must not open the valve again.
 
         is_cleared = alarm.is_cleared_by(value)
