@@ -11,12 +11,30 @@ from collections.abc import Iterable
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.transaction_log.records import Column
 
-__all__ = ["FROM_STREAM_SQL", "MERGED_STATE_TABLES", "OWN_TABLES", "STATE_TABLES", "has_provenance", "is_usurped"]
+__all__ = [
+    "CONTROLS",
+    "CONTROL_REQUESTS",
+    "CONTROL_TABLES",
+    "FROM_STREAM_SQL",
+    "MERGED_STATE_TABLES",
+    "OWN_TABLES",
+    "STATE_TABLES",
+    "has_provenance",
+    "is_usurped",
+]
 
-MERGED_STATE_TABLES = frozenset(
-    {"edgewater_alarms", "edgewater_calls", "edgewater_devices", "edgewater_limits", "edgewater_messages"}
-)
-"""The device registry and the alarms, whose rows are merged when they are read."""
+CONTROLS = "edgewater_controls"
+CONTROL_REQUESTS = "edgewater_control_requests"
+CONTROL_TABLES = frozenset({CONTROLS, CONTROL_REQUESTS})
+"""Their rows switch machines, so users' transactions cannot write them."""
+MERGED_STATE_TABLES = CONTROL_TABLES | {
+    "edgewater_alarms",
+    "edgewater_calls",
+    "edgewater_devices",
+    "edgewater_limits",
+    "edgewater_messages",
+}
+"""The device registry, the alarms and the controls, whose rows are merged when they are read."""
 STATE_TABLES = MERGED_STATE_TABLES | {
     JOB_CATALOG,
     JOB_MEMORY,
@@ -44,6 +62,10 @@ def has_provenance(columns: Iterable[Column]) -> bool:
 def is_usurped(table: str, columns: Iterable[Column]) -> bool:
     """Return True if a stream has created a table of the registry or the alarms, which releases up to 0.7 allowed.
 
-    Such a table lacks the merge rules, so it can be neither read nor written as ours until it is dropped.
+    Such a table lacks the merge rules, so it can be neither read nor written as ours until it is dropped. The names
+    of the controls' tables were also free for jobs, loaded files and users' transactions.
     """
+    if table in CONTROL_TABLES:
+        folds = {column.name: column.fold for column in columns}
+        return bool(folds) and not (all(folds.values()) and folds.get("control") == folds.get("device") == "key")
     return table in MERGED_STATE_TABLES and has_provenance(columns)

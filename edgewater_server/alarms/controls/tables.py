@@ -1,0 +1,280 @@
+"""The tables `edgewater_controls` and `edgewater_control_requests`, and the mark that a restore leaves in the lake.
+
+Both tables hold partial rows, and a merged column cannot become null again. So `edgewater_controls` stores "no value"
+as an empty string and "no time" as the start of 1970. Its rows without a device are the published declarations.
+
+The lake hides a table of either name that lacks our merge rules (see `lake/tables/own_tables.py`), so nothing here
+reads one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from enum import StrEnum
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from edgewater.protocol.decoding_types import prepare_type
+from edgewater_server.alarms.table import TIME, merged_column
+from lake.commits import Commits
+from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.own_tables import CONTROL_REQUESTS, CONTROLS
+from lake.tables.staging import PositionUpdate
+
+__all__ = [
+    "AUTO",
+    "CONTROLS",
+    "CONTROL_REQUESTS",
+    "ControlRequest",
+    "Declaration",
+    "Source",
+    "State",
+    "TargetRecord",
+    "Value",
+    "Verdict",
+    "build_control_rows",
+    "build_request_rows",
+    "format_value",
+    "load_controls",
+    "load_pending_requests",
+    "load_request",
+    "mark_restored",
+    "parse_value",
+    "read_restore_mark",
+]
+
+Value = str | float
+"""The text "on" or "off", or a finite number."""
+AUTO = "auto"
+"""The value of a request that leaves a target to its alarms and its default."""
+
+_NO_TIME = datetime.fromtimestamp(0, UTC)
+_RESTORED = "controls/restored", 0
+
+
+class Source(StrEnum):
+    """Where a wanted value comes from."""
+
+    NONE = ""
+    FORCE = "force"
+    USER = "user"
+    ALARM = "alarm"
+    DEFAULT = "default"
+
+
+class State(StrEnum):
+    """How far a target has its wanted value. IDLE wants nothing, and REMOVED is no longer in the settings."""
+
+    IDLE = "idle"
+    CONFIRMED = "confirmed"
+    SENT = "sent"
+    WAITING = "waiting"
+    PAUSED = "paused"
+    PROBLEM = "problem"
+    REMOVED = "removed"
+
+
+class Verdict(StrEnum):
+    """The service's answer to a request."""
+
+    ACCEPTED = "accepted"
+    REFUSED = "refused"
+
+
+class Declaration(msgspec.Struct, frozen=True, kw_only=True):
+    """What the console and the command need to know of a control. `range` is None for a switch."""
+
+    name: str
+    device: str
+    """A name or a pattern."""
+    range: tuple[float, float] | None = None
+    users: tuple[str, ...] = ()
+    default: Value | None = None
+    confirm: str = ""
+
+    @property
+    def kind(self) -> str:
+        """Either "switch" or "number"."""
+        return "switch" if self.range is None else "number"
+
+
+class TargetRecord(msgspec.Struct, kw_only=True):
+    """A control on one device. Each field is a column, and needs a default and a type that is in `_COLUMN_TYPES`.
+
+    `rule` and `rule_device` name the alarm that `wanted` comes from. `user` has set `hand`, which lasts until
+    `hand_until`, or for good without one. `detail` explains a problem or a pause, and names no user and no rule. Times
+    are those of the wall clock.
+    """
+
+    control: str
+    device: str
+    revision: int = 0
+    state: State = State.IDLE
+    detail: str = ""
+    wanted: Value | None = None
+    source: Source = Source.NONE
+    rule: str = ""
+    rule_device: str = ""
+    user: str = ""
+    hand: Value | None = None
+    hand_until: datetime | None = None
+    reported: Value | None = None
+    reported_at: datetime | None = None
+
+
+class ControlRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A person's request, with the `revision` and the server's time (`shown_at`) that their page showed.
+
+    `value` is text that `parse_value()` reads, or AUTO. `reason` explains a refusal, and names no user and no rule.
+    """
+
+    id: str
+    control: str
+    device: str
+    value: str
+    user: str
+    revision: int
+    shown_at: datetime
+    made_at: datetime
+    verdict: Verdict | None = None
+    reason: str | None = None
+    judged_at: datetime | None = None
+
+
+_COLUMN_TYPES: dict[object, pa.DataType] = {
+    **dict.fromkeys((str, State, Source, Value | None), pa.string()),
+    int: pa.int64(),
+    float: pa.float64(),
+    bool: pa.bool_(),
+    datetime | None: TIME,
+}
+_TARGET_FIELDS = {field.name: field.type for field in msgspec.structs.fields(TargetRecord)}
+_KEYS = ("control", "device")
+_CONTROLS_SCHEMA = pa.schema(
+    [
+        *(merged_column(name, fold="key") for name in _KEYS),
+        merged_column("changed_at", TIME, "max"),
+        *(merged_column(name, _COLUMN_TYPES[kind]) for name, kind in _TARGET_FIELDS.items() if name not in _KEYS),
+        merged_column("declaration"),
+    ]
+)
+# The first request with an id and its first verdict win, so a retry changes nothing. Erasure and retention can select
+# partial rows only by their keys, which is why the device and a time are among those.
+_REQUESTS_SCHEMA = pa.schema(
+    [
+        merged_column("shown_at", TIME, "key"),
+        *(merged_column(name, fold="key") for name in ("id", *_KEYS)),
+        merged_column("made_at", TIME, "min"),
+        *(merged_column(name, fold="first(made_at)") for name in ("value", "user")),
+        merged_column("revision", pa.int64(), "first(made_at)"),
+        merged_column("judged_at", TIME, "min"),
+        *(merged_column(name, fold="first(judged_at)") for name in ("verdict", "reason")),
+    ]
+)
+
+
+def format_value(value: Value | None) -> str:
+    """Return a value as text, such as `on`, `21` or `21.5`, without losing a digit."""
+    if value is None:
+        return ""
+    return value if isinstance(value, str) else repr(float(value)).removesuffix(".0")
+
+
+def parse_value(text: str) -> Value | None:
+    """Reverse `format_value()`. Raise ValueError for other text."""
+    if not text:
+        return None
+    return text if text in ("on", "off") else float(text)
+
+
+def load_controls(snapshot: InternalSnapshot) -> tuple[dict[str, Declaration], list[TargetRecord]]:
+    """Return the published declarations by name, and all targets, including the removed ones."""
+    if CONTROLS not in snapshot.tables:
+        return {}, []
+
+    declarations = {}
+    targets = []
+    for row in snapshot.query(f"FROM {CONTROLS} ORDER BY control, device").dicts():
+        if row["device"]:
+            targets.append(_decode_target(row))
+        elif row["declaration"]:
+            declarations[row["control"]] = msgspec.json.decode(row["declaration"], type=prepare_type(Declaration))
+    return declarations, targets
+
+
+def _decode_target(row: Mapping[str, Any]) -> TargetRecord:
+    values = {}
+    for name, kind in _TARGET_FIELDS.items():
+        value = row.get(name)
+        if value is not None and value != _NO_TIME:
+            values[name] = parse_value(value) if kind == Value | None else value
+    return msgspec.convert(values, prepare_type(TargetRecord))
+
+
+def build_control_rows(
+    targets: Iterable[TargetRecord], changed_at: datetime, declarations: Mapping[str, Declaration | None] | None = None
+) -> pa.Table:
+    """Return the partial rows that store `targets` and `declarations`, in which None withdraws a control.
+
+    `changed_at` must be later than that of the rows that these replace.
+    """
+    rows = [_encode_target(target) for target in targets]
+    for name, declaration in (declarations or {}).items():
+        text = "" if declaration is None else msgspec.json.encode(declaration).decode()
+        rows.append({"control": name, "device": "", "declaration": text})
+    return pa.Table.from_pylist([row | {"changed_at": changed_at} for row in rows], _CONTROLS_SCHEMA)
+
+
+def _encode_target(target: TargetRecord) -> dict[str, Any]:
+    row = msgspec.structs.asdict(target)
+    for name, kind in _TARGET_FIELDS.items():
+        if kind == Value | None:
+            row[name] = format_value(row[name])
+        elif row[name] is None:
+            row[name] = _NO_TIME
+    return row
+
+
+def load_pending_requests(snapshot: InternalSnapshot) -> list[ControlRequest]:
+    """Return the requests that have no verdict yet, the oldest first."""
+    return _load_requests(snapshot, "verdict IS NULL", [])
+
+
+def load_request(snapshot: InternalSnapshot, request_id: str) -> ControlRequest | None:
+    """Return the first request with this id, if there is one."""
+    return next(iter(_load_requests(snapshot, "id = ?", [request_id])), None)
+
+
+def _load_requests(snapshot: InternalSnapshot, condition: str, parameters: list[str]) -> list[ControlRequest]:
+    if CONTROL_REQUESTS not in snapshot.tables:
+        return []
+    rows = snapshot.query(f"FROM {CONTROL_REQUESTS} WHERE {condition} ORDER BY made_at, id", parameters).dicts()
+    return msgspec.convert(rows, prepare_type(list[ControlRequest]))
+
+
+def build_request_rows(requests: Iterable[ControlRequest]) -> pa.Table:
+    """Return the partial rows that store new requests, or loaded ones with `verdict`, `reason` and `judged_at` set."""
+    return pa.Table.from_pylist([msgspec.structs.asdict(request) for request in requests], _REQUESTS_SCHEMA)
+
+
+def mark_restored(lake: Commits) -> None:
+    """Record that the lake is a restored copy, whose requests and people's values are out of date."""
+    update = PositionUpdate(
+        job=_RESTORED[0],
+        partition=_RESTORED[1],
+        origin_transaction=read_restore_mark(lake),
+        offset=0,
+        topic_id="",
+        last_record_crc=None,
+        state=b"",
+    )
+    lake.write({}, [update])
+
+
+def read_restore_mark(lake: Commits) -> int:
+    """Return a number that grows with each restore of the lake, or 0. The service stores the one that it has seen."""
+    position = lake.list_positions().get(_RESTORED)
+    return 0 if position is None else position.transaction
