@@ -2,8 +2,9 @@
 
 Guarantees: before each attempt, the call is stored with the outcome "unknown". So the table is true after a crash at
 any point, and a call that may have run is repeated only if its `[[calls]]` rule is `safe`. The calls for one device and
-function are made one at a time, and only the newest of those that wait. A finished call is repeated only after a
-restart of its function, and only if its receiver asks for that.
+function are made one at a time, and only the newest of those that wait. No end call starts while an alarm of its target
+is open. If its rule is `safe`, it is held back instead, and each different one is made after the last alarm, in order.
+A finished call is repeated only if its receiver asks for that.
 
 Limits: ATTEMPTS_MAX attempts run at once.
 """
@@ -11,49 +12,53 @@ Limits: ATTEMPTS_MAX attempts run at once.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 
 import pyarrow as pa
 
-from edgewater.protocol.names import get_gateway
+from edgewater.status.notices import Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.thresholds.values import read_latest_times
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .attempt import TIME_LEFT_S_MIN, CallAttempt, RunCheck, start_call_thread, start_check_thread
+from .failures import FAILURE_PERIOD, FAILURES, CallFailures
+from .freshness import refresh_measured_at
+from .held_ends import HeldEnds
 from .records import (
     build_end,
     build_start,
     describe_call,
+    find_refusal,
     find_rule,
     format_alarm_header,
     get_receiver,
     is_stale,
     may_repeat,
+    renew,
 )
 from .restarts import RestartWatch
-from .table import STALE, CallRecord, CallTarget, build_call_rows, load_relevant_calls
+from .table import REMOVED, CallRecord, CallTarget, build_call_rows, load_relevant_calls
 
 __all__ = ["CallQueue"]
 
 _log = logging.getLogger("edgewater.alarms")
 
 ATTEMPTS_MAX = 64
-FAILURE_PERIOD = timedelta(hours=1)
-"""A call that has failed for good is reported for this long, unless a later one for its target succeeds."""
 _BACKOFF = Backoff(1.0, 10.0)
-_FAILURES = ("failed", "unknown", "refused", "expired")
+_BLOCKING_ATTEMPTS_MAX = 3
+"""An end call that fails this often makes way for the next, which would otherwise expire with it."""
+_OTHER_ALARM = "another alarm that calls this function is still open"
 _IN_PROGRESS = "no response so far"
 
 
@@ -110,7 +115,8 @@ class CallQueue:
 
         self._last_number = records[-1].call if records else 0
         self._changed.clear()
-        self._failures: dict[CallTarget, CallRecord] = {}
+        self._failures = CallFailures()
+        self._held = HeldEnds(record for record in records if record.held)
         self._started_targets: set[CallTarget] = set()
         """The targets on which a start call may have run since the last successful end call."""
         self.restarts.load(starts)
@@ -127,6 +133,11 @@ class CallQueue:
         for record in records:
             if record.trace not in self._attempts:
                 self._note_outcome(record)
+
+        for target in self._held.list_targets():
+            if not self.restarts.has_open_alarm(target):
+                for record in self._held.release(target):
+                    self._finish(record, "skipped", "an earlier release has ended that alarm", now)
 
     def _restore(self, record: CallRecord, rules: AlarmConfig, now: datetime) -> _PendingCall:
         known = self._pending.get(record.call)
@@ -156,40 +167,47 @@ class CallQueue:
             elif event in ("ended", "taken back"):
                 self._add_ends(rules, entry, text, now)
 
-        idle = self._started_targets - {call.record.target for call in self._pending.values()}
+        watched = self._started_targets | self.restarts.list_unmet_targets(rules)
+        idle = watched - {call.record.target for call in self._pending.values()}
         self.restarts.start_checks(rules, idle)
         self._add_repeats(idle, rules, snapshot, now)
 
         busy = {call.record.target for call in self._pending.values() if self._is_running(call)}
         due = self._finish_or_select_due(busy, rules, now)
-        stale = [call.record for call in due if is_stale(call.record, now)]
-        self._refresh_measured_at(stale, rules, snapshot, now)
+        # Held ends depend on the reading that has ended the last alarm, so the last call decides for all.
+        self._changed.update(refresh_measured_at([calls[-1].record for calls in due], rules, snapshot, now))
+        ready = [calls for calls in due if not is_stale(calls[-1].record, now)]
+        for first, *following in ready[: ATTEMPTS_MAX - len(busy)]:
+            self._prepare_attempt(first, rules)
+            for record in (call.record for call in following if not call.record.owed):
+                record.owed = True
+                self._changed.add(record)
+        self._failures.forget_old(rules, now)
 
-        ready = [call for call in due if not is_stale(call.record, now)]
-        for call in ready[: ATTEMPTS_MAX - len(busy)]:
-            self._prepare_attempt(call, rules)
+    def _finish_or_select_due(
+        self, busy: set[CallTarget], rules: AlarmConfig, now: datetime
+    ) -> list[list[_PendingCall]]:
+        """Finish or hold the calls that get no attempt. Return the others of each target whose first one is due."""
+        by_target = defaultdict[CallTarget, list[_PendingCall]](list)
+        for _, call in sorted(self._pending.items()):
+            if call.record.target not in busy:
+                by_target[call.record.target].append(call)
 
-        self._failures = {
-            target: record
-            for target, record in self._failures.items()
-            if record.receiver in rules.calls and now - (record.finished_at or now) < FAILURE_PERIOD
-        }
-
-    def _finish_or_select_due(self, busy: set[CallTarget], rules: AlarmConfig, now: datetime) -> list[_PendingCall]:
-        """Finish the calls that may have no further attempt, and return those whose next attempt is due."""
-        newest = {call.record.target: call for call in self._pending.values()}
         due = []
-        for call in list(self._pending.values()):
-            target = call.record.target
-            if target in busy:
-                continue
+        for target, calls in by_target.items():
+            for index, call in enumerate(calls):
+                if (
+                    call.record.event == "end"
+                    and self.restarts.has_open_alarm(target)
+                    and _may_hold(call.record, rules)
+                ):
+                    self._hold(call.record, now)
+                elif verdict := self._find_reason_to_stop(call, calls[index + 1 :], rules):
+                    self._finish(call.record, *verdict, now)
 
-            verdict = self._find_reason_to_stop(call, newest[target], rules)
-            due_s = max(call.due_s, self._blocked_until_s.get(target, call.due_s))
-            if verdict is not None:
-                self._finish(call.record, *verdict, now)
-            elif self._clock.monotonic_s() >= due_s:
-                due.append(call)
+            left = [call for call in calls if call.record.call in self._pending]
+            if left and self._clock.monotonic_s() >= max(left[0].due_s, self._blocked_until_s.get(target, -math.inf)):
+                due.append(left)
         return due
 
     def _add_starts(self, rules: AlarmConfig, entry: AlarmRecord, text: str, now: datetime) -> None:
@@ -209,28 +227,37 @@ class CallQueue:
             record = build_end(rules, start, entry, text, now)
             self._add(record)
             self.restarts.remove(start)
-            if self.restarts.has_open_alarm(record.target):
-                self._finish(record, "skipped", "another alarm that calls this function is still open", now)
+            if not self.restarts.has_open_alarm(record.target):
+                for held in self._held.release(record.target):
+                    renew(held, now)
+                    held.measured_at = None  # Its alarm has stayed over, however rarely its sensor reports.
+                    self._enqueue(held)
+            elif _may_hold(record, rules):
+                self._hold(record, now)
+            else:
+                self._finish(record, "skipped", _OTHER_ALARM if get_receiver(record, rules) else REMOVED, now)
+
+    def _hold(self, record: CallRecord, now: datetime) -> None:
+        record.detail = ""
+        dropped = self._held.hold(record)
+        self._finish(record, "held", _OTHER_ALARM, now)
+        for other, outcome, reason in dropped:
+            other.detail = ""
+            self._finish(other, outcome, reason, now)
 
     def _add_repeats(
         self, idle: set[CallTarget], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime
     ) -> None:
-        """Queue the start calls of restarted functions again. A call that has run keeps saying so, for its end."""
+        """Queue the start calls again that have not run, or that a restart or another alarm may have undone."""
         records = [record for record in self.restarts.take_due_repeats(rules) if record.target in idle]
-        self._refresh_measured_at([record for record in records if is_stale(record, now)], rules, snapshot, now)
+        self._changed.update(refresh_measured_at(records, rules, snapshot, now))
 
         for record in records:
             if is_stale(record, now):
                 continue
 
-            record.expires_at = now + (record.expires_at - record.made_at)
-            record.made_at = now
-            record.repeating = True
+            renew(record, now)
             record.repeats += 1
-            record.attempts = 0
-            record.detail = ""
-            if not record.may_have_run:
-                record.outcome = "waiting"
             self.restarts.note_repeat(record.target)
             self._enqueue(record)
 
@@ -239,8 +266,7 @@ class CallQueue:
         self._enqueue(record)
 
     def _enqueue(self, record: CallRecord) -> None:
-        lifetime_s = (record.expires_at - record.made_at).total_seconds()
-        self._pending[record.call] = _PendingCall(record, self._clock.monotonic_s() + lifetime_s)
+        self._pending[record.call] = _PendingCall(record, self._clock.monotonic_s() + record.lifetime.total_seconds())
         self._changed.add(record)
 
     def _is_running(self, call: _PendingCall) -> bool:
@@ -248,61 +274,47 @@ class CallQueue:
         return tracked is not None and not tracked.is_collected
 
     def _find_reason_to_stop(
-        self, call: _PendingCall, newest: _PendingCall, rules: AlarmConfig
+        self, call: _PendingCall, later: list[_PendingCall], rules: AlarmConfig
     ) -> tuple[str, str] | None:
         """Return the outcome and the reason if no further attempt may be made."""
         record = call.record
-        if newest is not call:
-            return "superseded", f"call {newest.record.call} is newer"
+        if record.event == "end" and _may_hold(record, rules):
+            # Only an equal end replaces this one. Another may be for a different pump.
+            later_ends = [other.record for other in later if other.record.event == "end"]
+            if equal := next((other for other in later_ends if other.arguments == record.arguments), None):
+                equal.owed |= record.owed
+                self._changed.add(equal)
+                return "superseded", f"call {equal.call} is newer"
+            if later_ends and record.outcome == "failed" and record.attempts >= _BLOCKING_ATTEMPTS_MAX:
+                return "failed", "the next end call waits"
+        elif later and (record.event == "start" or get_receiver(record, rules)):
+            return "superseded", f"call {later[-1].record.call} is newer"
 
         if get_receiver(record, rules) is None:
-            return "skipped", "the receiver has been removed, or has another target"
+            return "skipped", REMOVED
         if record.may_have_run and not find_rule(record, rules).safe:
             return "skipped", "its rule of [[calls]] is not safe"
-        if record.repeating and record.alarm not in self._starts:
-            return "superseded", "its alarm has ended"
-        if record.repeating and not may_repeat(record, rules):
+        if record.event == "start" and record.alarm not in self._starts:
+            successor = self.restarts.find_repeatable(record.target, rules)
+            if record.repeating or (successor is not None and successor.arguments != record.arguments):
+                return "superseded", "its alarm has ended"
+        if record.event == "start" and record.repeating and not may_repeat(record, rules):
             return "skipped", "the settings no longer allow it"
         if record.arguments is None:
             return "skipped", "the receiver has no end"
-        if record.event == "end" and record.target not in self._started_targets:
+        if record.event == "end" and self.restarts.has_open_alarm(record.target):
+            return "skipped", _OTHER_ALARM
+        if record.event == "end" and not record.owed and record.target not in self._started_targets:
             return "skipped", "the start call has not run"
 
-        if not record.device:
-            return "refused", "the alarm has no device; set device in the receiver"
-        if gateway := get_gateway(record.device):
-            return "refused", f"a child takes no calls; set device in the receiver to its gateway, {gateway}"
-
+        if refusal := find_refusal(record):
+            return "refused", refusal
         if call.expires_s - self._clock.monotonic_s() < TIME_LEFT_S_MIN:
-            return "expired", "its time is over"
+            return (
+                "expired",
+                f"the call was given up after {record.lifetime.total_seconds():g} s, the receiver's expires",
+            )
         return None
-
-    def _refresh_measured_at(
-        self, records: list[CallRecord], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime
-    ) -> None:
-        """Look for newer values. A backlog shows what was true earlier, and its next rows may end the alarm."""
-        if not records:
-            return
-
-        since = now - max(record.expires_at - record.made_at for record in records)
-        # A call whose rule is gone gets no newer value, since a reading may have the same name as its column.
-        # Only a threshold is confirmed by newer values. They say nothing about a change that is over.
-        keys = {}
-        for record in records:
-            rule = rules.alarms.get(record.rule)
-            if rule is not None and rule.kind == RuleKind.THRESHOLD:
-                keys[record] = record.alarm_device, record.reading, rule.stream
-
-        for with_text in (False, True):
-            group = {record: key for record, key in keys.items() if rules.alarms[record.rule].is_state == with_text}
-            latest = read_latest_times(snapshot, group.values(), since, with_text=with_text)
-            for record, key in group.items():
-                record.measured_at = latest.get(key, record.measured_at)
-
-        for record in records:
-            if is_stale(record, now) and record.detail != STALE:
-                record.detail = STALE
-                self._changed.add(record)
 
     def _prepare_attempt(self, call: _PendingCall, rules: AlarmConfig) -> None:
         record = call.record
@@ -364,6 +376,7 @@ class CallQueue:
             record.status = result.status
             self._changed.add(record)
             if record.event == "start":
+                record.outdated &= result.outcome != "done"
                 self.restarts.note_start_result(record.target, result)
 
             if result.is_temporary:
@@ -381,11 +394,11 @@ class CallQueue:
         record.detail = "; ".join(filter(None, (record.detail, reason)))
         record.finished_at = now
         record.repeating = False
-        del self._pending[record.call]
+        self._pending.pop(record.call, None)
         self._changed.add(record)
 
         self._note_outcome(record)
-        _log.log(logging.WARNING if record.outcome in _FAILURES else logging.INFO, "%s", describe_call(record))
+        _log.log(logging.WARNING if record.outcome in FAILURES else logging.INFO, "%s", describe_call(record))
 
     def _note_outcome(self, record: CallRecord) -> None:
         if record.event == "start" and record.may_have_run:
@@ -393,15 +406,14 @@ class CallQueue:
         elif record.outcome == "done":
             self._started_targets.discard(record.target)
 
-        if record.outcome == "done":
-            self._failures.pop(record.target, None)
-        elif record.outcome in _FAILURES and record.is_finished:
-            self._failures[record.target] = record
+        self._failures.note(record, is_started=record.owed or record.target in self._started_targets)
+
+    def list_notices(self, rules: AlarmConfig) -> list[Notice]:
+        return self.restarts.list_notices(rules) + self._failures.list_notices()
 
     def describe_failures(self) -> dict[str, str]:
         """Describe, by receiver, the latest call that has failed for good within FAILURE_PERIOD."""
-        latest = {record.receiver: record for record in sorted(self._failures.values(), key=lambda item: item.call)}
-        return {name: describe_call(record) for name, record in latest.items()}
+        return self._failures.describe()
 
     def describe_problems(self) -> dict[str, str]:
         """Describe, by receiver, a call that is being retried or has failed for good."""
@@ -411,3 +423,7 @@ class CallQueue:
             if record.attempts > 1 or record.detail not in ("", _IN_PROGRESS):
                 delayed[record.receiver] = record
         return self.describe_failures() | {name: describe_call(record) for name, record in delayed.items()}
+
+
+def _may_hold(end: CallRecord, rules: AlarmConfig) -> bool:
+    return end.arguments is not None and get_receiver(end, rules) is not None and find_rule(end, rules).safe

@@ -9,6 +9,8 @@ from urllib.parse import quote
 
 import msgspec
 
+from edgewater.protocol.names import get_gateway
+from edgewater.status.notices import Notice
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
 from edgewater_server.alarms.receivers.payloads import fill_json_template
@@ -20,13 +22,16 @@ from .table import CallRecord
 
 __all__ = [
     "build_end",
+    "build_lost_end_notice",
     "build_start",
     "describe_call",
+    "find_refusal",
     "find_rule",
     "format_alarm_header",
     "get_receiver",
     "is_stale",
     "may_repeat",
+    "renew",
 ]
 
 
@@ -73,8 +78,28 @@ def build_end(rules: AlarmConfig, start: CallRecord, entry: AlarmRecord, text: s
         reading=start.reading,
         measured_at=entry.until + delay if entry.kind == RuleKind.THRESHOLD and entry.until else None,
         made_at=now,
-        expires_at=now + (start.expires_at - start.made_at),
+        expires_at=now + start.lifetime,
     )
+
+
+def renew(record: CallRecord, now: datetime) -> None:
+    """Make a finished call wait again, with a new expiry. A call that has run keeps saying so."""
+    record.expires_at = now + record.lifetime
+    record.made_at = now
+    record.repeating = True
+    record.attempts = 0
+    record.detail = ""
+    if not record.may_have_run:
+        record.outcome = "waiting"
+
+
+def find_refusal(record: CallRecord) -> str:
+    """Return why the call's device can never take it, or "" if it can."""
+    if not record.device:
+        return "the alarm has no device; set device in the receiver"
+    if gateway := get_gateway(record.device):
+        return f"a child takes no calls; set device in the receiver to its gateway, {gateway}"
+    return ""
 
 
 def get_receiver(record: CallRecord, rules: AlarmConfig) -> CallReceiver | None:
@@ -103,7 +128,7 @@ def may_repeat(record: CallRecord, rules: AlarmConfig) -> bool:
 
 def is_stale(record: CallRecord, now: datetime) -> bool:
     """Return True if the value that the call responds to is older than the receiver's `expires`."""
-    return record.measured_at is not None and now - record.measured_at > record.expires_at - record.made_at
+    return record.measured_at is not None and now - record.measured_at > record.lifetime
 
 
 def _format_arguments(template: dict[str, Any] | None, entry: AlarmRecord, text: str) -> str | None:
@@ -114,8 +139,18 @@ def _format_arguments(template: dict[str, Any] | None, entry: AlarmRecord, text:
 
 def format_alarm_header(record: CallRecord) -> str:
     """Return the value of the header Edgewater-Alarm, such as `7 start too%20hot`."""
-    event = "repeat" if record.repeating else record.event
+    event = "repeat" if record.repeating and record.event == "start" else record.event
     return f"{record.alarm} {event} {quote(record.rule[:100])}"
+
+
+def build_lost_end_notice(record: CallRecord) -> Notice:
+    """Warn that the receiver of this start or end call no longer has the call's target."""
+    text = (
+        f"{record.device}: {record.function} gets no end call for alarm {record.alarm} ({record.rule}), because "
+        f"[to.{record.receiver}] was removed or has another target; what it switched stays as it is, so check it"
+    )
+    name = f"{record.device}/{record.function}/{record.receiver}"
+    return Notice(level="warning", kind="removed receiver", name=name[:100], text=text[:500])
 
 
 def describe_call(record: CallRecord) -> str:

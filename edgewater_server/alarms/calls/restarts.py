@@ -3,6 +3,8 @@
 The gateway names the run, that is the process, to which it sends a call. That is stored with all open start calls of
 the target, and compared with the current run. So a restart is also noticed if the server was down when it happened.
 
+The same checks tell when a device is back, for a start call that has not run or that a newer alarm's has replaced.
+
 Limits: a target is checked every CHECK_INTERVAL_S while it has an open alarm, and CHECKS_MAX checks run at once.
 """
 
@@ -19,7 +21,7 @@ from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import AlarmConfig
 
 from .attempt import CallResult, RunCheck
-from .records import find_rule, get_receiver, may_repeat
+from .records import build_lost_end_notice, find_refusal, find_rule, get_receiver, may_repeat
 from .table import STALE, CallRecord, CallTarget
 
 __all__ = ["Restart", "RestartWatch"]
@@ -95,9 +97,28 @@ class RestartWatch:
     def remove(self, start: CallRecord) -> None:
         """Remove the start call of an alarm that has ended."""
         watched = self._targets[start.target]
+        replaced = [item for item in watched.starts[: watched.starts.index(start)] if item.arguments != start.arguments]
         watched.starts.remove(start)
         if not watched.starts:
             del self._targets[start.target]
+
+        for record in replaced:
+            record.outdated = True
+            self._on_change(record)
+        if replaced and watched.newest.outdated:
+            # The backoff is for repeats that fail, and must not grow with an alarm that comes and goes.
+            watched.check_at_s = watched.repeat_at_s = float("-inf")
+
+    def find_repeatable(self, target: CallTarget, rules: AlarmConfig) -> CallRecord | None:
+        """Return the start call of the target's newest open alarm, if the settings ask for repeats of it."""
+        watched = self._targets.get(target)
+        record = _find_newest_configured(watched, rules) if watched else None
+        return record if record is not None and may_repeat(record, rules) and not find_refusal(record) else None
+
+    def list_unmet_targets(self, rules: AlarmConfig) -> set[CallTarget]:
+        """Return the targets whose start call is to be repeated even without a restart."""
+        records = (self.find_repeatable(target, rules) for target in self._targets)
+        return {record.target for record in records if record is not None and _is_unmet(record)}
 
     def has_open_alarm(self, target: CallTarget) -> bool:
         return target in self._targets
@@ -170,11 +191,11 @@ class RestartWatch:
     def take_due_repeats(self, rules: AlarmConfig) -> list[CallRecord]:
         """Return the start calls to repeat. A call is returned at most once for each response of its device."""
         due = []
-        for watched in self._targets.values():
+        for target, watched in self._targets.items():
             has_responded, watched.has_responded = watched.has_responded, False
-            if has_responded and watched.newest.restarted and self._clock.monotonic_s() >= watched.repeat_at_s:
-                record = _find_newest_configured(watched, rules)
-                if record is not None and may_repeat(record, rules):
+            if has_responded and self._clock.monotonic_s() >= watched.repeat_at_s:
+                record = self.find_repeatable(target, rules)
+                if record is not None and (record.restarted or _is_unmet(record)):
                     due.append(record)
         return due
 
@@ -207,15 +228,23 @@ class RestartWatch:
         return restarts
 
     def list_notices(self, rules: AlarmConfig) -> list[Notice]:
-        """Warn of restarts, and of targets whose checks keep failing."""
+        """Warn of restarts, of repeats that wait, of checks that keep failing, and of ends that will not be called."""
+        orphans = {}
         texts = {restart.target: restart.text for restart in self.list_restarts(rules)}
         for target, watched in self._targets.items():
             record = _find_newest_configured(watched, rules)
             if record is not None and watched.failed_checks >= _FAILED_CHECKS_REPORTED:
                 question = f"whether {record.function} has restarted during {_name_alarm(record)}"
                 texts.setdefault(target, f"{record.device}: cannot check {question}: {watched.check_error}")
+            elif record is not None and record.detail == STALE and record.is_finished and may_repeat(record, rules):
+                call = f"the call of {record.function} for {_name_alarm(record)}"
+                texts.setdefault(target, f"{record.device}: {call} cannot be repeated yet, because {STALE}")
 
-        return [
+            for start in watched.starts:
+                if start.may_have_run and get_receiver(start, rules) is None:
+                    orphans[target, start.receiver] = build_lost_end_notice(start)
+
+        return [*orphans.values()] + [
             Notice(level="warning", kind="called function", name="/".join(target)[:100], text=text[:500])
             for target, text in texts.items()
         ]
@@ -224,6 +253,11 @@ class RestartWatch:
 def _find_newest_configured(watched: _WatchedTarget, rules: AlarmConfig) -> CallRecord | None:
     """Return the newest start call whose receiver still has this target."""
     return next((record for record in reversed(watched.starts) if get_receiver(record, rules)), None)
+
+
+def _is_unmet(start: CallRecord) -> bool:
+    """An unknown outcome counts, since that is what a device gives whose network has only just failed."""
+    return start.outdated or start.outcome not in ("done", "failed")
 
 
 def _name_alarm(record: CallRecord) -> str:

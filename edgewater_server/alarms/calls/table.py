@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import msgspec
 import pyarrow as pa
@@ -12,13 +12,14 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import CALLS, TIME, merged_column
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["STALE", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
+__all__ = ["REMOVED", "STALE", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
 
 CallTarget = tuple[str, str]
 """A device and a function. Calls for one target are made one at a time, and a newer one supersedes an older one."""
 
 STALE = "the latest reading is too old"
 """The `detail` of a call that waits for a newer reading."""
+REMOVED = "the receiver has been removed, or has another target"
 
 _SCHEMA = pa.schema(
     [
@@ -32,12 +33,13 @@ _SCHEMA = pa.schema(
         merged_column("run"),
         *(merged_column(name, pa.bool_()) for name in ("restarted", "repeating")),
         merged_column("repeats", pa.int64()),
+        *(merged_column(name, pa.bool_()) for name in ("held", "owed", "outdated")),
     ]
 )
-_ADDED_COLUMNS = ("run", "restarted", "repeating", "repeats")
+_ADDED_COLUMNS = ("run", "restarted", "repeating", "repeats", "held", "owed", "outdated")
 """These are null or missing in the rows of earlier releases."""
 _RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS has_no_end FROM {CALLS}
-    QUALIFY has_no_end OR finished_at IS NULL OR {{repeating}} OR finished_at > ? OR call = max(call) OVER ()
+    QUALIFY has_no_end OR finished_at IS NULL OR {{flags}} OR finished_at > ? OR call = max(call) OVER ()
     OR call = max(call) FILTER (outcome = 'done' OR (event = 'start' AND outcome IN ('failed', 'unknown')))
         OVER (PARTITION BY device, function)
     ORDER BY call"""  # noqa: S608 - constants
@@ -53,6 +55,10 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
     `run` identifies the function's last known process, and `restarted` is true from a restart until a start call
     succeeds. A repeat reuses the row, because a second row means that the alarm has ended. It renews `made_at` and
     `expires_at`, and sets `repeating` until it has finished, because a merged `finished_at` cannot become null again.
+
+    An end call is `held` while another alarm of its target is open, and is released as a repeat is queued. It is `owed`
+    if it follows another end call, whose success does not undo its start. A start call is `outdated` from the end of a
+    newer alarm with other arguments until it succeeds again.
     """
 
     call: int
@@ -78,6 +84,9 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
     restarted: bool = False
     repeating: bool = False
     repeats: int = 0
+    held: bool = False
+    owed: bool = False
+    outdated: bool = False
 
     @property
     def is_finished(self) -> bool:
@@ -90,6 +99,11 @@ class CallRecord(msgspec.Struct, kw_only=True, eq=False):
         return self.device, self.function
 
     @property
+    def lifetime(self) -> timedelta:
+        """The receiver's `expires` at the time when the call was made."""
+        return self.expires_at - self.made_at
+
+    @property
     def may_have_run(self) -> bool:
         """True unless it is certain that the function has not run for this call."""
         return self.outcome in ("done", "failed", "unknown")
@@ -100,13 +114,13 @@ def load_relevant_calls(
 ) -> tuple[list[CallRecord], list[CallRecord]]:
     """Return the calls that affect later decisions, in order, and the start calls that have no end call yet.
 
-    The former are the unfinished and the recent ones, the last one, and each target's last one that changed its state.
+    The former are the unfinished, held and recent ones, the last one, and each target's last that changed its state.
     """
     if CALLS not in snapshot.tables:
         return [], []
 
-    has_repeats = any(column.name == "repeating" for column in snapshot.columns(CALLS))
-    sql = _RELEVANT_SQL.format(repeating="repeating" if has_repeats else "false")
+    flags = [column.name for column in snapshot.columns(CALLS) if column.name in ("repeating", "held")]
+    sql = _RELEVANT_SQL.format(flags=" OR ".join(flags) or "false")
     rows = snapshot.query(sql, [finished_after]).dicts()
     for row in rows:
         for name in _ADDED_COLUMNS:

@@ -59,7 +59,7 @@ class Plant:
 
     @property
     def warnings(self) -> list[str]:
-        return [notice["text"] for notice in self.queue.restarts.list_notices(self.rules)]
+        return [notice["text"] for notice in self.queue.list_notices(self.rules)]
 
     def configure(self, text: str) -> None:
         (self.folder / "edgewater.toml").write_text(RULE + text)

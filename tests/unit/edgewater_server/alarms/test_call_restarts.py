@@ -138,7 +138,7 @@ def test_repeat_sends_the_newest_start_whose_alarm_is_open(plant: Plant) -> None
 
 
 def test_start_of_another_alarm_makes_up_for_a_restart_also_after_that_alarm(plant: Plant) -> None:
-    plant.configure(SHARED + SAFE)
+    plant.configure(REPEAT + 'device = "plc"\n' + SAFE)
     call_valve(plant, "a")
     plant.run(after_s=10)
     plant.end_alarm(call_valve(plant, "b", "boiler-2"))
@@ -187,6 +187,7 @@ def test_call_of_an_earlier_release_is_watched_from_its_first_check(plant: Plant
 
 
 def test_target_is_not_checked_if_its_start_has_not_run_or_its_receiver_is_gone(plant: Plant) -> None:
+    plant.configure(VALVE + SAFE)
     plant.start_alarm()
     plant.respond(FORBIDDEN)
     plant.run(after_s=60)
