@@ -96,7 +96,7 @@ class Commits:
         self.storage = storage
         holder = paths.new_id()
         writer = f"{socket.gethostname()} {os.getpid()} {holder[:8]}"
-        log = open_transaction_log(storage, parameters, clock, writer, polls=polls)
+        self._log = log = open_transaction_log(storage, parameters, clock, writer, polls=polls)
 
         def open_delta_log(name: str) -> DeltaLog:
             from lake.tables.delta import DeltaLog  # Readers do not need to load deltalake.
@@ -159,6 +159,10 @@ class Commits:
     def catch_up(self) -> None:
         """Read the transaction log to its end, so that a handle that polls shows every earlier commit."""
         self.coordinator.read_state(lambda _: None)
+
+    def set_urgent(self, is_urgent: bool) -> None:
+        """Make a handle that polls show other machines' commits within 2 s, or let it slow down again."""
+        self._log.set_urgent(is_urgent)
 
     def expect_offsets(self, job: str, offsets: Mapping[int, float]) -> None:
         """Make a handle that polls show the rows up to the offsets, by partition, that the job's workers report."""

@@ -27,6 +27,7 @@ _log = logging.getLogger("edgewater.lake")
 INTERVAL_MIN_S = 1.0
 INTERVAL_MAX_S = 60.0
 _INTERVAL_AFTER_CHANGE_S = 10.0
+_URGENT_INTERVAL_S = 2.0
 _SPEED_UP = 0.7
 _SIGNAL_BYTES_MAX = 4096
 
@@ -44,6 +45,8 @@ class PollSchedule:
         self._seen_signal = self._read_signal()
         self._checked_us: int | None = None
         self._interval_s = _INTERVAL_AFTER_CHANGE_S
+        self.is_urgent = False
+        """Whether a person may be waiting for the effect of a change. Polls are then `_URGENT_INTERVAL_S` apart."""
 
     def _read_signal(self) -> tuple[int, int]:
         try:
@@ -80,7 +83,7 @@ class PollSchedule:
 
     def is_poll_due(self) -> bool:
         """Return True if it is time to look for changes from other machines."""
-        return self.is_older_than(self._interval_s)
+        return self.is_older_than(min(self._interval_s, _URGENT_INTERVAL_S) if self.is_urgent else self._interval_s)
 
     @contextmanager
     def check(self) -> Iterator[None]:

@@ -91,6 +91,9 @@ class TransactionLog:
         """Return a state that may lack the latest records, if that saves requests (see `object_store_log.py`)."""
         return self.refresh()
 
+    def set_urgent(self, is_urgent: bool) -> None:
+        """Say whether `poll()` must show other machines' records within seconds. In a directory, it always does."""
+
     def confirm(self) -> None:
         """Apply the records that `poll()` may have left out."""
 

@@ -79,6 +79,9 @@ class _ObjectStoreLog(TransactionLog):
             schedule.slow_down()
         return self.state
 
+    def set_urgent(self, is_urgent: bool) -> None:
+        self._schedule.is_urgent = is_urgent
+
     def _has_later_records(self) -> bool:
         # A GET of the next record would not do: it is also missing once it has been cleaned. The last record never is.
         number = self.state.number
