@@ -231,5 +231,8 @@ def _refuse_as_offline(device: str, waited_s: float) -> Reply:
 
 
 def _refuse_as_not_served(device: str, function: str, offer: Offer) -> Reply:
-    names = ", ".join(name for name in offer.functions if not name.startswith("@")) or "nothing"
-    return error_reply("", "refused", 503, f"{device} does not run {function} now; it serves {names}")
+    if names := ", ".join(name for name in offer.functions if not name.startswith("@")):
+        reason = f"{device} does not run {function} now; it serves {names}"
+    else:
+        reason = f"{device} is online, but {function} is not running there; check its name and the agent's log"
+    return error_reply("", "refused", 503, reason)
