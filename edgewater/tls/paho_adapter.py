@@ -112,6 +112,10 @@ class BasePahoClient(paho.Client):
         # paho pings only at the keep-alive of CONNECT, and a short one would let the broker cut slow messages.
         self._send_pingreq()
 
+    def is_awaiting_pingresp(self) -> bool:
+        """Return True if the last ping has no response yet. paho has no callback for that."""
+        return bool(self._ping_t)
+
 
 class TruncatingPahoClient(BasePahoClient):
     """A client that truncates packets at about `packet_bytes_max`. paho would read up to 256 MiB into memory."""

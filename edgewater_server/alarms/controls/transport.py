@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from concurrent.futures import Future
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from edgewater_server.alarms.calls.attempt import RunResult
+from edgewater_server.alarms.definition.controls import Control
 
-if TYPE_CHECKING:
-    from edgewater_server.alarms.definition.controls import Control
+__all__ = ["INTERNAL_ERROR", "ControlTransport", "RunResult", "SendOutcome", "SendResult"]
 
-__all__ = ["ControlTransport", "RunResult", "SendOutcome", "SendResult"]
+INTERNAL_ERROR = "an internal error; see the log of the alarm service"
 
 
 class SendOutcome(StrEnum):

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.definition.controls import Control
 from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
 from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_column
@@ -13,13 +14,20 @@ from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_c
 __all__ = ["list_thresholds"]
 
 
-def list_thresholds(rules: Iterable[AlarmRule], registry: Mapping[str, RegistryEntry]) -> dict[str, ReadingThresholds]:
+def list_thresholds(
+    rules: Iterable[AlarmRule], registry: Mapping[str, RegistryEntry], controls: Iterable[Control] = ()
+) -> dict[str, ReadingThresholds]:
     """Return the thresholds by reading or column. The rules' selectors are ignored, which costs only an early write."""
     by_reading = defaultdict[str, list[AlarmRule]](list)
     for rule in rules:
         if rule.kind == RuleKind.THRESHOLD:
             by_reading[name_column(rule.stream, rule.reading) if rule.stream else rule.reading].append(rule)
-    return {reading: _combine_rules(group, registry) for reading, group in by_reading.items()}
+    thresholds = {reading: _combine_rules(group, registry) for reading, group in by_reading.items()}
+
+    for control in controls:
+        if control.confirm:
+            thresholds.setdefault(control.confirm, ReadingThresholds()).is_confirmation = True
+    return thresholds
 
 
 def _combine_rules(rules: list[AlarmRule], registry: Mapping[str, RegistryEntry]) -> ReadingThresholds:

@@ -46,12 +46,14 @@ class ReadingThresholds(msgspec.Struct):
     """The thresholds of all rules for one reading, in ascending order. `by_device` has those from the registry.
 
     A debounced rule decides after the crossing: at the first value after one of `delays_s`, or within `values` values.
+    With `is_confirmation`, the reading confirms a control, and each change of it is urgent.
     """
 
     limits: list[float] = []
     by_device: dict[str, list[float]] = {}
     delays_s: list[float] = []
     values: int = 1
+    is_confirmation: bool = False
 
 
 def name_column(stream: str, column: str) -> str:
@@ -73,6 +75,7 @@ class _Series:
     entered_us: int
     last_us: int
     values: int = 0
+    last_value: float | None = None
 
 
 class ThresholdWatch:
@@ -166,6 +169,9 @@ class ThresholdWatch:
         after_s = (at_us - series.entered_us) / 1e6
         series.last_us = at_us
         series.values += 1
+        has_changed, series.last_value = series.last_value != value, value
+        if has_changed and thresholds.is_confirmation:
+            return True
         return series.values <= thresholds.values or any(before_s < delay <= after_s for delay in thresholds.delays_s)
 
 

@@ -1,0 +1,266 @@
+"""Follow the readings with which devices confirm the values of controls.
+
+Imported readings do not count, nor do those that arrive late or that a broker had retained.
+
+Limits: the newest reading of each target is kept. The lake is queried when it has new files or there are new targets.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from edgewater.errors import RejectError
+from edgewater.protocol.reading_values import to_reading_value
+from edgewater.protocol.streams import IMPORTED, READINGS, READINGS_TEXT
+from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from edgewater_server.alarms.definition.controls import OFF, ON, Control, ControlValue
+from edgewater_server.alarms.incremental_reader import stream_query_batches
+from edgewater_server.alarms.thresholds.values import EVENT_TIME_SQL, IS_LIVE_SQL
+from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.uncommitted.uncommitted_rows import find_appended_rows
+
+from .live_devices import LiveDevices
+
+__all__ = ["Report", "ReportReader", "Target", "confirms", "convert_reading"]
+
+_LATE_US = 60_000_000
+_CLOCK_BEHIND_US = 1_000_000
+"""A reading that a device's clock dates this long before an attempt may still be the response to it."""
+_CLOCK_SET_US = 86_400_000_000
+_ROUNDING_STEPS = (1.0, 0.5, 0.1, 0.01)
+_STEPS_IN_RANGE_MIN = 20
+
+Target = tuple[str, str]
+"""The name of a control, and a device."""
+_Series = tuple[str, str]
+"""A device, and the name of a reading."""
+
+
+class Report(NamedTuple):
+    """What a device has reported, as a value of its control."""
+
+    value: ControlValue
+    arrived_at: datetime
+
+
+class _Reading(NamedTuple):
+    """Readings compare by their order of arrival."""
+
+    received_us: int
+    measured_us: int
+    seq: int
+    row: int
+    value: float | str
+
+
+@dataclass(slots=True)
+class _TablePosition:
+    version: object = None
+    files: set[str] = field(default_factory=set)
+    uncommitted_names: tuple[str, ...] = ()
+    uncommitted_rows: pa.Table | None = None
+
+
+class ReportReader:
+    """Reads the reports for the stack in `directory`. It stores nothing."""
+
+    def __init__(self, directory: Path) -> None:
+        self._live_devices = LiveDevices(directory)
+        self._since_us: dict[_Series, int] = {}
+        self._positions: dict[str, _TablePosition] = {}
+        self._newest: dict[_Series, _Reading] = {}
+        self._accepted: dict[_Series, _Reading] = {}
+        self._undecided: dict[_Series, _Reading] = {}
+
+    def has_changed(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if the lake may have reports that `read()` has not seen."""
+        return bool(self._since_us) and any(
+            (position.version, position.uncommitted_names)
+            != (snapshot.versions.get(table), snapshot.list_uncommitted_files(table))
+            for table, position in self._positions.items()
+        )
+
+    def read(
+        self, snapshot: InternalSnapshot, controls: Mapping[str, Control], since: Mapping[Target, datetime]
+    ) -> dict[Target, Report]:
+        """Return the newest report of each target in `since` that has one from after that wall time.
+
+        This is cheap enough for each pass. Targets without `confirm` are ignored.
+        """
+        watched = {target: controls[target[0]] for target in since if controls[target[0]].confirm}
+        since_us: dict[_Series, int] = {}
+        for target, control in watched.items():
+            series = target[1], control.confirm
+            start_us = datetime_to_us(since[target])
+            since_us[series] = min(start_us, since_us.get(series, start_us))
+        self._follow(snapshot, since_us)
+
+        reports = {}
+        for target, control in watched.items():
+            reading = self._accepted.get((target[1], control.confirm))
+            start_us = datetime_to_us(since[target])
+            if reading is None or reading.received_us <= start_us or reading.measured_us < start_us - _CLOCK_BEHIND_US:
+                continue
+            if (value := convert_reading(control, reading.value)) is not None:
+                reports[target] = Report(value, us_to_datetime(reading.received_us))
+        return reports
+
+    def forget(self) -> None:
+        """Call this after a step of the clock, since readings are ordered by their arrival."""
+        self._since_us = {}
+        self._newest = {}
+        self._accepted = {}
+        self._undecided = {}
+
+    def _follow(self, snapshot: InternalSnapshot, since_us: dict[_Series, int]) -> None:
+        if any(start_us < self._since_us.get(series, math.inf) for series, start_us in since_us.items()):
+            self._positions = {READINGS: _TablePosition(), READINGS_TEXT: _TablePosition()}
+        for series in self._since_us.keys() - since_us.keys():
+            for readings in (self._newest, self._accepted, self._undecided):
+                readings.pop(series, None)
+        self._since_us = since_us
+        if not since_us:
+            return
+
+        for table, position in self._positions.items():
+            if table in snapshot.tables:
+                self._read_files(snapshot, table, position)
+                self._read_uncommitted(snapshot, table, position)
+        self._decide()
+
+    def _read_files(self, snapshot: InternalSnapshot, table: str, position: _TablePosition) -> None:
+        if position.version == snapshot.versions.get(table):
+            return
+
+        start = us_to_datetime(min(self._since_us.values()))
+        relation = snapshot.relation(table, [("received_at", ">=", start)])
+        files = relation.files or []
+        if new_files := [file for file in files if file not in position.files]:
+            devices, names = (sorted(set(column)) for column in zip(*self._since_us, strict=True))
+            sql = f"""SELECT device, name, max(struct_pack(received_us, measured_us, seq, "row", value))
+                FROM (SELECT device, name, epoch_us(received_at) AS received_us, value, coalesce(seq, 0) AS seq,
+                        epoch_us({EVENT_TIME_SQL}) AS measured_us, coalesce("row", 0) AS "row"
+                    FROM {table} r WHERE name IN ? AND device IN ? AND received_at >= ? AND {IS_LIVE_SQL})
+                WHERE received_us - measured_us <= {_LATE_US} AND value IS NOT NULL GROUP BY ALL"""  # noqa: S608 - constants
+            for batch in stream_query_batches([replace(relation, files=new_files)], sql, [names, devices, start]):
+                for device, name, newest in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+                    self._note((device, name), _Reading(**newest))
+        position.version = snapshot.versions.get(table)
+        position.files = set(files)
+
+    def _read_uncommitted(self, snapshot: InternalSnapshot, table: str, position: _TablePosition) -> None:
+        """These rows change every second or two, and a query for each change would cost too much."""
+        names = snapshot.list_uncommitted_files(table)
+        if names == position.uncommitted_names:
+            return
+
+        rows = snapshot.uncommitted_rows(table)
+        if rows is not None:
+            appended = find_appended_rows(position.uncommitted_rows, rows)
+            for series, reading in self._list_readings(rows if appended is None else appended):
+                self._note(series, reading)
+        position.uncommitted_names = names
+        position.uncommitted_rows = rows
+
+    def _list_readings(self, rows: pa.Table) -> Iterator[tuple[_Series, _Reading]]:
+        """Select the same rows as the query of `_read_files()`."""
+        for column, index in (("name", 1), ("device", 0)):
+            wanted = pa.array({series[index] for series in self._since_us}, pa.string())
+            rows = rows.filter(pc.is_in(rows[column], wanted))
+            if not rows.num_rows:
+                return
+
+        # A device's time may be beyond the years that Python has.
+        for column in ("ts", "received_at"):
+            rows = rows.set_column(rows.column_names.index(column), column, rows[column].cast("int64"))
+        for row in rows.to_pylist():
+            received_us, measured_us = row["received_at"], row["ts"]
+            if received_us is None or row["value"] is None or row.get("function") == IMPORTED:
+                continue
+            if row.get("unset_clock") or not _CLOCK_SET_US <= (measured_us or 0) <= received_us + _LATE_US:
+                measured_us = received_us
+            if received_us - measured_us <= _LATE_US:
+                reading = _Reading(received_us, measured_us, row.get("seq") or 0, row.get("row") or 0, row["value"])
+                yield (row["device"], row["name"]), reading
+
+    def _note(self, series: _Series, reading: _Reading) -> None:
+        newest = self._newest.get(series)
+        if series in self._since_us and (newest is None or reading[:-1] > newest[:-1]):
+            self._newest[series] = self._undecided[series] = reading
+
+    def _decide(self) -> None:
+        """Accept the new readings that have come from their devices, and not from a broker's retained messages."""
+        self._live_devices.forget()
+        for series, reading in [*self._undecided.items()]:
+            accepted = self._accepted.get(series)
+            # A repetition changes nothing unless it is the first report since an attempt, so it needs no check.
+            is_repetition = (
+                accepted and accepted.value == reading.value and accepted.received_us > self._since_us[series]
+            )
+            is_live = True if is_repetition else self._live_devices.was_heard(series[0], reading.received_us / 1e6)
+            if is_live is not None:
+                del self._undecided[series]
+            if is_live:
+                self._accepted[series] = reading
+
+
+def convert_reading(control: Control, reading: float | str) -> ControlValue | None:
+    """Return a reading as a value of `control`, or None if it is none. A number may be outside the range."""
+    value = _normalize(reading)
+    if not control.is_switch:
+        return value if isinstance(value, float) and math.isfinite(value) else None
+
+    # The payloads come first, because an inverted output reports 0 for on.
+    on, off = (_find_reported(payload, control.confirm) for payload in (control.on, control.off))
+    if (value in on) != (value in off):
+        return ON if value in on else OFF
+    return {1.0: ON, 0.0: OFF}.get(value) if isinstance(value, float) else None
+
+
+def _normalize(value: object) -> float | str | None:
+    """Return a value in the form that a mapping would store, so that `"ON"`, `true` and `1` are equal."""
+    with contextlib.suppress(RejectError):
+        number, text = to_reading_value(value, numbers_in_text=True)
+        return number if number is not None else text and text.casefold()
+    return None
+
+
+def _find_reported(payload: Any, name: str) -> set[float | str]:
+    """Return the readings `name` that repeat this payload. Another key's 0 or 1 may mean the opposite."""
+    if not isinstance(payload, dict | list):
+        value = _normalize(payload)
+        return set() if value is None else {value}
+    if isinstance(payload, dict) and name in payload:
+        return _find_reported(payload[name], name)
+
+    found: set[float | str] = set()
+    for item in payload.values() if isinstance(payload, dict) else payload:
+        values = _find_reported(item, name)
+        found |= values if isinstance(item, dict | list) else values - {0.0, 1.0}
+    return found
+
+
+def confirms(control: Control, wanted: ControlValue, reported: ControlValue) -> bool:
+    """Return True if `reported` is `wanted`, or what a device makes of it by rounding."""
+    if control.range is None or isinstance(wanted, str) or isinstance(reported, str):
+        return wanted == reported
+    if math.isclose(wanted, reported, rel_tol=1e-6):  # Many devices use 32-bit floats.
+        return True
+
+    low, high = control.range
+    for step in _ROUNDING_STEPS:
+        is_multiple = math.isclose(reported, round(reported / step) * step, rel_tol=1e-6)
+        # A tie does not count for whole numbers, or a thermostat that stays at 21 would confirm 21.5.
+        distance_max = step * (0.499 if step == 1 else 0.501)
+        if is_multiple and step * _STEPS_IN_RANGE_MIN <= high - low and abs(wanted - reported) <= distance_max:
+            return True
+    return False
