@@ -1,4 +1,4 @@
-"""Check the alarm rules and receivers of a settings file. This executes the files of Python receivers."""
+"""Check the alarm rules, receivers and controls of a settings file. This executes the files of Python receivers."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.control_warnings import check_controls
 from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
 from edgewater_server.alarms.mapped_words import check_mapped_words
 from edgewater_server.alarms.receivers.chat import count_targets, load_services
@@ -45,12 +46,14 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     findings.errors += rules.address_errors
     findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
     findings.warnings += _describe_missed_words(file, rules)
+    findings.warnings += check_controls(rules, file)
     findings.add(_check_chat_urls(file, rules))
     with contextlib.suppress(StopError):  # `check_project` reports a damaged list of hosts.
         if read_cluster(directory) is not None:
             findings.warnings += _describe_local_receivers(file, rules)
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
+    findings.loaded["controls"] = list(rules.controls)
     if lake is not None and (rules.alarms or rules.results):
         with findings.recording_error():
             findings.warnings += _describe_blind_rules(TomlFile.read(file), rules, directory, lake, job_tables)
@@ -90,6 +93,13 @@ def _describe_local_receivers(file: Path, rules: AlarmConfig) -> list[str]:
             warnings.append(
                 f"{TomlFile.read(file).location('to', name)}: receiver {name} has {place}, so its messages go to "
                 "whichever host of the cluster runs the alarms; use an address that is the same from every host"
+            )
+
+    for name, control in rules.controls.items():
+        if _is_loopback_address(control.server):
+            warnings.append(
+                f"{TomlFile.read(file).location('controls', name, 'server')}: control {name} has a loopback address, "
+                "so its commands go to whichever host runs the alarms; remove server to use the brokers of all hosts"
             )
     return warnings
 

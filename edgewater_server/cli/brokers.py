@@ -55,7 +55,8 @@ def add_mqtt_commands(parser: argparse.ArgumentParser) -> None:
         "acl",
         help="print the acl_file for Mosquitto: who may publish and read what",
         description="Print the acl_file for Mosquitto: what devices, bridges and mappings need, and nothing else. With "
-        "--config, mappings may read the topics of the file's [[mappings]], and its `grants` are added.",
+        "--config, mappings may read the topics of the file's [[mappings]], devices may read the commands of its "
+        "[controls], and its `grants` are added.",
         epilog="examples:\n  edgewater mqtt acl > acl\n  edgewater mqtt acl --config edgewater.toml\n"
         "  edgewater mqtt acl --grants '%u read plant/%u/set; zigbee2mqtt readwrite zigbee2mqtt/#'\n".replace(
             "%", "%%"
@@ -158,7 +159,7 @@ def _run_mqtt(arguments: argparse.Namespace) -> int:
         session_source = SessionSource(access, MappedTopics(arguments.config).poll)
 
     with share_status(find_status_log(arguments.config)):
-        return run(arguments.run_dir, settings, mapped, session_source)
+        return run(arguments.run_dir, settings, mapped, session_source, arguments.config)
 
 
 def _list_mapping_topics(file: Path | None) -> list[str]:
@@ -188,16 +189,21 @@ def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:
 
 
 def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
+    from edgewater_server.mqtt_broker.acl import AccessControlList, build_command_rules, build_rules, parse_grants
     from edgewater_server.mqtt_broker.acl_markers import add_markers
-    from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
+    from edgewater_server.mqtt_broker.command_topics import read_command_topics
+    from edgewater_server.mqtt_broker.sensor_acl import describe_open_commands, sensor_rules
 
     flags = {"grants": arguments.grants, "passwords": arguments.passwords}
     settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
     base_rules = build_rules(mapped=_list_mapping_topics(arguments.config), grants=parse_grants(settings.grants))
     sensors = _load_password_users(settings.passwords) if settings.passwords else {}
     rules = [*add_markers(base_rules), *(rule for name in sensors for rule in sensor_rules(name))]
+    commands = [] if arguments.config is None else read_command_topics(arguments.config)
+    rules += build_command_rules(commands, list(sensors))
     sys.stdout.write(AccessControlList(rules).render_acl_file())
+    for warning in describe_open_commands(commands, sensors):
+        print(f"warning: {warning}", file=sys.stderr)
     return 0
 
 

@@ -12,6 +12,9 @@ Anything that no rule grants is denied. Rules are evaluated as in Mosquitto 2.0:
 patterns for all users (where `%u` stands for the user name), and within each group deny rules come first. Patterns do
 not apply to a user name that contains `+` or `#`.
 
+The embedded broker evaluates the topics of controls itself. Mosquitto's file has no patterns for names and cannot deny
+only publishing, so `build_command_rules()` comes as close as it can.
+
 The embedded broker refuses the connection of a person (`user:NAME`). Mosquitto's file cannot select names by prefix, so
 there the patterns apply to a person too. They cover only topics that end in that name, which no service accepts.
 """
@@ -19,18 +22,21 @@ there the patterns apply to a person too. They cover only topics that end in tha
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from sys import getsizeof
 from typing import Literal, NamedTuple
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import MIB
 from edgewater.protocol.call_messages import CALL_TOPIC_PREFIX, DISCOVERY_TOPIC_PREFIX, REPLY_TOPIC_PREFIX
+from edgewater.protocol.names import get_gateway
 from edgewater.protocol.topic_filters import filter_matches, filters_overlap
 from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX, ack_topic, shard_filters
 from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
-__all__ = ["AccessControlList", "AclRule", "Action", "build_rules", "parse_grants"]
+from .command_topics import COMMAND_SENDERS, CommandTopic, select_own_commands
+
+__all__ = ["AccessControlList", "AclRule", "Action", "build_command_rules", "build_rules", "parse_grants"]
 
 Action = Literal["publish to", "read", "subscribe to"]
 ANY_USER = "%u"
@@ -113,6 +119,18 @@ def build_rules(*, mapped: Iterable[str] = (), grants: Iterable[AclRule] = ()) -
     )
 
 
+def build_command_rules(commands: Iterable[CommandTopic], logins: Sequence[str]) -> list[AclRule]:
+    """Return Mosquitto's rules for the topics of controls. A pattern of devices applies to those in `logins`."""
+    rules = []
+    for command in commands:
+        rules += [AclRule(sender, "write", command.filter) for sender in COMMAND_SENDERS]
+        for user in (get_gateway(command.device) or command.device, *logins):
+            # A filter for a pattern of children would include the commands of other gateways.
+            if (own := command.narrow(user)) and "+" not in own.filter:
+                rules.append(AclRule(user, "read", own.filter))
+    return list(dict.fromkeys(rules))
+
+
 def parse_grants(text: str) -> list[AclRule]:
     """Parse the `grants` setting: rules of the form `NAME read|write|readwrite|deny FILTER`, separated by semicolons.
 
@@ -141,18 +159,25 @@ def parse_grants(text: str) -> list[AclRule]:
 class AccessControlList:
     """Evaluates a list of ACL rules, with a cache of decisions."""
 
-    def __init__(self, rules: Iterable[AclRule]) -> None:
-        """The order of `rules` does not affect any decision."""
+    def __init__(
+        self, rules: Iterable[AclRule], login_rules: Sequence[AclRule] = (), commands: Sequence[CommandTopic] = ()
+    ) -> None:
+        """The order of rules does not affect any decision. `login_rules` let nobody publish another's command."""
         self._rules = tuple(rules)
+        self._login_rules = frozenset(login_rules).difference(self._rules)
+        self._commands = commands
         self._by_user: dict[str, list[AclRule]] = {}
-        for rule in self._rules:
+        for rule in (*self._rules, *login_rules):
             self._by_user.setdefault(rule.user, []).append(rule)
         self._decisions: dict[tuple[str, Action], dict[str, bool]] = {}
         self._budget = CacheBudget(CACHED_BYTES_MAX, [self._decisions])
 
-    def with_rules(self, more: Iterable[AclRule]) -> AccessControlList:
-        """Return a new list with these rules and `more`."""
-        return AccessControlList((*self._rules, *more))
+    def with_rules(self, login_rules: Sequence[AclRule], commands: Sequence[CommandTopic] = ()) -> AccessControlList:
+        """Return a new list with the same `rules`, and these rules of password users and topics of controls."""
+        return AccessControlList(self._rules, login_rules, commands)
+
+    def is_command(self, topic: str) -> bool:
+        return any(command.matches(topic) for command in self._commands)
 
     def denies(self, user: str, action: Action, topic: str) -> bool:
         """Return True unless the rules allow `user` ("" if anonymous) to perform `action` on `topic`.
@@ -175,8 +200,25 @@ class AccessControlList:
             self._budget.charge(ENTRY_BYTES + getsizeof(topic))
         return is_denied
 
+    def _list_user_rules(self, user: str, action: Action, topic: str) -> list[AclRule]:
+        """Return the user's own rules, with what the controls add to them or take away for this action."""
+        rules = self._by_user.get(user, []) if user != ANY_USER else []
+        if action == "subscribe to":
+            return rules + [AclRule(user, "read", own.filter) for own in select_own_commands(self._commands, user)]
+        if not self.is_command(topic):
+            return rules
+
+        if user in COMMAND_SENDERS:
+            return [*rules, AclRule(user, "write", topic)]
+        if any(own.matches(topic) for own in select_own_commands(self._commands, user)):
+            return [*rules, AclRule(user, "read", topic)]
+        if action == "read":
+            return rules
+        # A login named `plant` has all of `plant/#`, which may include the commands of other devices.
+        return [rule for rule in rules if rule not in self._login_rules]
+
     def _evaluate(self, user: str, action: Action, topic: str) -> bool:
-        user_rules = self._by_user.get(user, []) if user != ANY_USER else []
+        user_rules = self._list_user_rules(user, action, topic)
         patterns = [] if not user or "+" in user or "#" in user else self._by_user.get(ANY_USER, [])
         rule_groups = (user_rules, [rule._replace(filter=rule.filter.replace(ANY_USER, user)) for rule in patterns])
         if action == "subscribe to":

@@ -68,6 +68,8 @@ class Router:
 
         if user not in self._sensors:
             self._denials.record_denial(user, action, topic)
+        elif action == "publish to" and self._access.is_command(topic):
+            self._denials.record_denial(user, action, topic, "which is the command of another device's control")
         elif not is_routine_denial(action, topic):
             self._denials.record_denial(user, action, topic, describe_allowed_topics(user))
         return False

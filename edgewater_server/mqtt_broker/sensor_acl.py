@@ -10,11 +10,22 @@ Topics under `edgewater/` are always denied, because they are reserved for devic
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Sequence
+
 from edgewater.errors import RejectError
+from edgewater.protocol.topic_filters import filter_covers
 
 from .acl import AclRule, Action
+from .command_topics import CommandTopic
 
-__all__ = ["LEVELS_BEFORE_LOGIN", "check_sensor_name", "describe_allowed_topics", "is_routine_denial", "sensor_rules"]
+__all__ = [
+    "LEVELS_BEFORE_LOGIN",
+    "check_sensor_name",
+    "describe_allowed_topics",
+    "describe_open_commands",
+    "is_routine_denial",
+    "sensor_rules",
+]
 
 _EDGEWATER_LEVEL = "edgewater"
 _READ_WRITE_FILTERS = ("{}/#", "shellies/{}/#", "sensors/{}/#")
@@ -45,6 +56,18 @@ def describe_allowed_topics(name: str) -> str:
     """Return the advice to show when the user `name` is denied a topic."""
     allowed = ", ".join(template.format(name) for template in (*_READ_WRITE_FILTERS, *_WRITE_FILTERS))
     return f"only {allowed}: set its topic so, or allow it with grants = '{name} readwrite TOPIC/#' in [mqtt]"
+
+
+def describe_open_commands(commands: Sequence[CommandTopic], names: Iterable[str]) -> Iterator[str]:
+    """Yield a warning for each user whose own topics include another device's command. Mosquitto allows those."""
+    for name in names:
+        own_filters = [template.format(name) for template in (*_READ_WRITE_FILTERS, *_WRITE_FILTERS)]
+        for command in commands:
+            if command.narrow(name) != command and any(filter_covers(own, command.filter) for own in own_filters):
+                yield (
+                    f"the user {name} may publish {command.filter}, the command of control {command.control}; "
+                    "unless that user is the actuator, choose a topic outside its own"
+                )
 
 
 def is_routine_denial(action: Action, topic: str) -> bool:

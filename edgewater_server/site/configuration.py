@@ -116,6 +116,11 @@ class StackConfig:
         values = [table.get(key, "(without a name)") for table in self._tables.get(array, ())]
         return [str(name) for value in values for name in (value if isinstance(value, list) else [value])]
 
+    def list_sections(self, table: str) -> list[str]:
+        """Return the names of the sections `[table.NAME]`."""
+        sections = self._tables.get(table)
+        return list(sections) if isinstance(sections, dict) else []
+
     def check(self) -> list[str]:
         """Return warnings for the settings that `up` ignores. Raise SettingsError for those that it cannot accept."""
         with skip_on_error():

@@ -1,4 +1,4 @@
-"""Find the secrets of receivers and mappings that a settings file refers to, and that this machine lacks."""
+"""Find the secrets of receivers, controls and mappings that a settings file refers to, and that this machine lacks."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from edgewater.settings.toml_file import TomlFile
 
 __all__ = ["find_absent_secrets", "is_special_file"]
 
-_TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant")
-_MESSAGE_KEYS = ("json", "text", "over")
+_TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant", "controls")
+_MESSAGE_KEYS = ("json", "text", "over", "on", "off", "send")
 """Their values are sent as they are, even if they start like a reference to a secret."""
 
 

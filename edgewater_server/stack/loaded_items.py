@@ -66,6 +66,7 @@ def list_loaded_items(
         "jobs": [f"{name} (loading)" if worker is None else worker.job for name, worker in workers.items()],
         "mappings": configuration.list_names("mappings", "name"),
         "alarm rules": configuration.list_names("alarms", "name"),
+        "controls": configuration.list_sections("controls"),
         "results": configuration.list_names("results", "table"),
         "call rules": configuration.list_names("calls", "function"),
         "retention": [retention] if retention else [],

@@ -1,4 +1,4 @@
-"""Generate the page about the keys of mappings, alarms, receivers, calls and results, from their definitions."""
+"""Generate the page about the keys of mappings, alarms, receivers, controls, calls and results."""
 
 from __future__ import annotations
 
@@ -73,6 +73,12 @@ def format_keys_page() -> str:
             "Receivers that call a function",
             "A section `[to.NAME]` with `call` [acts on an alarm](../calls.md#act-on-an-alarm).",
             _format_keys(keys.CALL_KEYS),
+        ),
+        _format_section(
+            "Controls",
+            "Each section `[controls.NAME]` is a switch, with `on` and `off`, or a number, with `send` and `range`. "
+            "Without `server`, the stack's brokers [grant its topic](security.md#who-may-publish-and-read-what).",
+            _format_keys(keys.CONTROL_KEYS),
         ),
         _format_section(
             "Calls",

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import quote_value
-from edgewater.protocol.names import check_device, check_device_or_child
 from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
-from edgewater.text.name_patterns import compile_patterns, is_pattern
+from edgewater.text.name_patterns import is_pattern
 from edgewater.tls.identity import read_certificate_info
 from edgewater_server.alarms.calls.receiver import parse_function
+from edgewater_server.mqtt_broker.command_topics import parse_control_device, parse_control_topic
 from lake.devices.selector import Selector, read_selector
 
 from .config_types import FIELD, ControlValue, parse_seconds
@@ -29,7 +29,6 @@ __all__ = ["CONTROLS_MAX", "ControlParser"]
 
 CONTROLS_MAX = 1000
 _NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)
-_TOPIC_BYTES_MAX = 1000
 _DURATIONS = ("1s", "365d")
 
 
@@ -83,7 +82,7 @@ class ControlParser:
 
         control = Control(
             name=name,
-            device=_parse_device(table),
+            device=parse_control_device(table),
             confirm=table.text("confirm"),
             repeat_s=parse_seconds(table, "repeat", between=_DURATIONS) if "repeat" in table else 0.0,
             hand_for_s=parse_seconds(table, "hand_for", "2h", between=_DURATIONS),
@@ -117,7 +116,7 @@ class ControlParser:
         return fields
 
     def _parse_mqtt(self, table: TomlTable) -> dict[str, Any]:
-        topic = _parse_topic(table)
+        topic = parse_control_topic(table)
         if "server" in table:
             return {"mqtt": topic, **self._receivers.parse_broker(table)}
 
@@ -126,36 +125,6 @@ class ControlParser:
                 advice = "did you mean users?" if key == "user" else "remove it to use the stack's own brokers"
                 table.fail(f'{key} needs server = "mqtt://HOST"; {advice}', key)
         return {"mqtt": topic}
-
-
-def _parse_device(table: TomlTable) -> str:
-    if not (device := table.text("device")):
-        table.fail('the device is missing; write device = "NAME", or a pattern such as "pump-*"', "device")
-    with table.errors_at("device"):
-        if is_pattern(device):
-            compile_patterns([device])
-        elif "call" in table:
-            check_device(device)
-        else:
-            check_device_or_child(device)
-    return device
-
-
-def _parse_topic(table: TomlTable) -> str:
-    topic = table.text("mqtt")
-    if not 0 < len(topic.encode()) <= _TOPIC_BYTES_MAX or not topic.isprintable() or topic != topic.strip():
-        table.fail(f'mqtt is {quote_value(topic)}; write a topic such as "cmnd/{{device}}/POWER"', "mqtt")
-    if "+" in topic or "#" in topic:
-        table.fail("a topic to publish to cannot contain + or #; write {device} for the device's name", "mqtt")
-    if topic.startswith("$") or topic.partition("/")[0] == "edgewater":
-        table.fail("topics under $ and edgewater/ are reserved; use the topic that the device subscribes to", "mqtt")
-
-    for field in FIELD.findall(topic):
-        if field != "device":
-            table.fail(f"a topic cannot contain {{{field}}}; its only field is {{device}}", "mqtt")
-    if is_pattern(table.text("device")) and "{device}" not in topic:
-        table.fail("all devices of the pattern would share this topic; put {device} in it, or name one device", "mqtt")
-    return topic
 
 
 def _parse_payloads(table: TomlTable) -> dict[str, Any]:
