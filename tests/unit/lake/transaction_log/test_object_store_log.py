@@ -143,6 +143,15 @@ def test_write_on_another_machine_is_seen_within_a_minute_even_if_its_records_ar
     assert get_published(reader) == number
 
 
+def test_urgent_handle_sees_another_machine_within_two_seconds(cluster: Cluster) -> None:
+    reader, writer = cluster.open("a"), cluster.open("b")
+    reader._log.set_urgent(True)
+    assert cluster.count(lambda: cluster.watch(reader, 600)) == ["LIST"] * 300
+    number = write(writer)
+    cluster.clock.advance(2)
+    assert get_published(reader) == number
+
+
 def test_polling_speeds_up_while_another_machine_writes_often(cluster: Cluster) -> None:
     reader, writer = cluster.open("a"), cluster.open("b")
     for _ in range(90):

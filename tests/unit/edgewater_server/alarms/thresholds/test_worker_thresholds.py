@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.controls import Control
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.thresholds.worker_thresholds import list_thresholds
 from lake.commits import open_commits
@@ -32,6 +33,11 @@ def test_thresholds_combine_the_rules_of_a_reading_and_the_registry(tmp_path: Pa
         "pressure": ReadingThresholds([6], {"pump": [4]}),
         name_column("pipes", "pressure"): ReadingThresholds([1, 6], {"pump": [4], "fan": [9]}),
     }
+
+
+def test_readings_that_confirm_controls_are_listed() -> None:
+    control = Control(name="plug", device="plug", confirm="POWER")
+    assert list_thresholds([], {}, [control]) == {"POWER": ReadingThresholds(is_confirmation=True)}
 
 
 def test_service_passes_the_thresholds_to_the_workers_of_its_stack(tmp_path: Path) -> None:

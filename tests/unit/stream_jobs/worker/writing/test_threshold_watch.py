@@ -47,6 +47,7 @@ def list_urgent(watch: ThresholdWatch, values: list[float]) -> list[int]:
         (ReadingThresholds([80], values=3), [95] * 5 + [20] * 4, [0, 1, 2, 5, 6, 7]),
         (ReadingThresholds([], {"pump": [50], "other": [30]}), [20, 40, 60], [0, 2]),
         (ReadingThresholds([80]), [95, math.nan, 96], [0]),
+        (ReadingThresholds(is_confirmation=True), [21, 21, 21.5, 21.5, 21], [0, 2, 4]),
     ],
 )
 def test_only_values_on_which_a_rule_may_decide_are_urgent(
