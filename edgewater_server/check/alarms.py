@@ -25,6 +25,7 @@ from lake.names.checker import check_names
 from lake.names.references import Kind, list_queryable_tables
 from stream_jobs.cluster_hosts import read_cluster
 
+from .call_receivers import describe_competing_calls
 from .findings import Findings
 
 __all__ = ["check_alarms"]
@@ -47,6 +48,7 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
     findings.warnings += _describe_missed_words(file, rules)
     findings.warnings += check_controls(rules, file)
+    findings.warnings += describe_competing_calls(file, rules)
     findings.add(_check_chat_urls(file, rules))
     with contextlib.suppress(StopError):  # `check_project` reports a damaged list of hosts.
         if read_cluster(directory) is not None:
