@@ -18,6 +18,7 @@ from lake.stores.object_store_url import is_url
 from lake.tables.schema import ALARMS_JOB
 from stream_jobs.jobs.state_store import StateEntries, StateStore
 
+from .controls.tables import read_restore_mark
 from .table import get_change_time
 
 __all__ = ["SavedState", "StatefulPart"]
@@ -41,11 +42,20 @@ class StatefulPart(Protocol):
 
 
 class SavedState:
-    """The alarm service's state in `lake`. `first_run_at` is when alarms were first evaluated there."""
+    """The alarm service's state in `lake`. `first_run_at` is when alarms were first evaluated there.
+
+    `follows_crash` is true from `load()` until the first commit if the service before this one did not stop in order.
+    A backup of a running service does not count as a crash.
+    """
 
     def __init__(self, lake: Commits, clock: Clock, now: datetime) -> None:
         self.store = StateStore(lake, ALARMS_JOB)
         self.first_run_at = now
+        self.follows_crash = False
+        self.is_stopping = False
+        self._lake = lake
+        self._restore_mark = 0
+        self._has_committed = False
         self._clock = clock
         self._routine_s = _BILLED_SAVE_INTERVAL_S if is_url(lake.location) else _ROUTINE_SAVE_INTERVAL_S
         self._changed_at = now
@@ -59,6 +69,10 @@ class SavedState:
             self.first_run_at = msgspec.msgpack.decode(first_run_at)
         if changed_at := stored["process", "changed"].get("changed"):
             self._changed_at = max(self._changed_at, msgspec.msgpack.decode(changed_at))
+
+        self._restore_mark = read_restore_mark(self._lake)
+        was_running = stored["process", "running"].get("running") == msgspec.msgpack.encode(self._restore_mark)
+        self.follows_crash = was_running and not self._has_committed
         return stored
 
     @property
@@ -88,9 +102,12 @@ class SavedState:
         """Store rows by table and state by step. With `kept_positions`, delete those of the other sessions."""
         encode = msgspec.msgpack.encode
         process = {"began": encode(self.first_run_at), "changed": encode(self._changed_at)}
+        process["running"] = encode(None if self.is_stopping else self._restore_mark)
         removal = partial(plan_position_removal, kept_positions) if kept_positions else None
 
         self._committed_transaction = None  # If this commit fails, no pass succeeds before one has committed.
         self.store.commit(appends, state | {"process": process}, removal)
         self._saved_at_s = self._clock.monotonic_s()
+        self._has_committed = True
+        self.follows_crash = False
         self._committed_transaction = self.store.transaction

@@ -233,13 +233,19 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
     if arguments.receiver not in rules.receivers:
         names = ", ".join(rules.receivers | rules.calls) or "none"
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {names}")
-    answers = send_trial(rules.receivers[arguments.receiver]) or [("", "it has no address")]
+    receiver = rules.receivers[arguments.receiver]
+    answers = send_trial(receiver) or [("", "it has no address")]
     failures = []
     for label, failure in answers:
         if failure:
             failures.append(f"{label}: {failure}" if len(answers) > 1 else failure)
         else:
             print(f"sent to {arguments.receiver}" + (f": {label}" if len(answers) > 1 else ""))
+    if receiver.over and len(failures) < len(answers):
+        print(
+            f"{quote_value(receiver.text)} was sent, and what it switched stays on: publish "
+            f"{quote_value(receiver.over)} to that topic yourself, unless an alarm is open"
+        )
     if failures:
         raise StopError(f"[to.{arguments.receiver}]: {'; '.join(failures)}")
     return 0

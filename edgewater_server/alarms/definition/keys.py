@@ -117,9 +117,10 @@ CALL_KEYS = {
     "start": "The arguments for the start of the alarm, which are posted as JSON. Strings may contain `{alarm} "
     "{number} {device} {site} {reading} {value} {bound} {severity} {text}`.",
     "end": "The arguments for its end. Without them, nothing is called then.",
-    "expires": 'A call that has not started within this time (`"1m"`) never does.',
-    "repeat_after_restart": "`true` sends `start` again if the function restarts while the alarm is open. The call "
-    "rule must be `safe`. The default is `false`.",
+    "expires": 'A call that has not started within this time (`"1m"`) is given up. Only '
+    "`repeat_after_restart` makes up for it.",
+    "repeat_after_restart": "`true` sends an open alarm's `start` again if the function restarts, if it has not run, "
+    "or if a newer alarm with another `start` ends. The call rule must be `safe`. The default is `false`.",
     "identity": "The folder with the client certificate, if the HTTP gateway requires one. Without it, the caller in "
     "`[[calls]]` is `@local`.",
 }

@@ -17,7 +17,6 @@ Limits: BATCH_MESSAGES_MAX messages per destination and attempt.
 
 from __future__ import annotations
 
-import functools
 import logging
 import threading
 import time
@@ -31,10 +30,10 @@ from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers import Transport, deliver
 from edgewater_server.alarms.receivers.failures import UnconfirmedError, describe_delivery_error
-from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.alarms.tracker import AlarmTracker
 
 from .destinations import Destination
+from .lamps import LitLamps
 from .notification import Notification, Outcome
 from .outbox import NotificationOutbox
 from .retries import REPEAT_AFTER_S, Retry
@@ -290,7 +289,7 @@ class NotificationSender:
     def send_due(self, outbox: NotificationOutbox, tracker: AlarmTracker, now: datetime) -> None:
         """Start an attempt for each idle destination that has messages due."""
         book = outbox.book
-        list_lit_topics = functools.cache(lambda: _list_lit_topics(outbox, tracker))
+        lamps = LitLamps(outbox, tracker)
         self._update_creation_times(outbox)
 
         now_s = self._clock.monotonic_s()
@@ -323,7 +322,7 @@ class NotificationSender:
 
             old_ids = {message.id for message in due if now_s - self._made_s.get(message.id, now_s) > receiver.keep_s}
             is_removed = not book.is_current(destination)
-            obsolete = _find_obsolete(receiver, queue, due, list_lit_topics, old_ids, is_removed=is_removed)
+            obsolete = _find_obsolete(receiver, queue, due, lamps, old_ids, is_removed=is_removed)
             for message, reason in obsolete:
                 outbox.record_outcome(message, reason, now)
 
@@ -372,7 +371,7 @@ def _find_obsolete(
     receiver: Receiver,
     queue: _Queue,
     due: list[Notification],
-    list_lit_topics: Callable[[], set[tuple[str, str]]],
+    lamps: LitLamps,
     old_ids: set[str],
     *,
     is_removed: bool,
@@ -404,7 +403,9 @@ def _find_obsolete(
             obsolete.append((message, "over before it was sent"))
         elif message.is_late and not receiver.is_person:  # The receiver was edited meanwhile.
             obsolete.append((message, "dropped: only mail and chat get late alarms"))
-        elif receiver.over and message.is_end and _get_topic(receiver, message.fields) in list_lit_topics():
+        elif receiver.over and message is start and (end is not None or lamps.is_over(message)):
+            obsolete.append((message, "over before it was sent"))
+        elif receiver.over and message.is_end and lamps.is_lit(receiver, message):
             obsolete.append((message, "another alarm lasts"))
     return obsolete
 
@@ -439,15 +440,3 @@ def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification
     if receiver.is_person:
         return fresh or retried
     return [*retried, *fresh]
-
-
-def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
-    return receiver.server, format_topic(receiver.places[0], fields)
-
-
-def _list_lit_topics(outbox: NotificationOutbox, tracker: AlarmTracker) -> set[tuple[str, str]]:
-    """Return the server and topic of each state, such as a lamp, that an open alarm or a held end keeps switched on."""
-    routes = [*outbox.list_routes(tracker.open.values())]
-    for message in outbox.list_held():
-        routes += [(outbox.book[target], message.fields) for target in outbox.book.resolve(message.destination)]
-    return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}

@@ -90,6 +90,7 @@ class NotificationOutbox:
         self._alarms: dict[str, _AlarmRoutes] = {}
         self._closed_numbers: set[str] = set()
         self._rows: dict[tuple[str, Destination], dict[str, Any]] = {}
+        self._sent_starts: list[Notification] = []
         book.set_receivers(receivers)
 
         rows = sorted(_query_relevant_messages(snapshot), key=_get_position)
@@ -114,10 +115,20 @@ class NotificationOutbox:
             self._update_routes(message, "")
         else:
             self._update_routes(message, row["answer"])
+            if row["is_open"] and row["answer"] == SENT.answer and fields["event"] == "raised":
+                self._sent_starts.append(message)
 
         if row["is_open"]:
             self._alarms[message.number].is_open = True
             self._closed_numbers.discard(message.number)
+
+    def repeat_commands(self) -> None:
+        """Queue the `text` of the alarms that were open at loading again, since a crash loses retained messages."""
+        for message in self._sent_starts:
+            for target in self.book.resolve(message.destination):
+                has_end = self._alarms[message.number].routes[target].has_end
+                if self.book[target].over and self.book.is_current(target) and not has_end:
+                    self._store(replace(message, destination=target), answer="")
 
     def _update_routes(self, message: Notification, answer: str) -> None:
         """Note that an alarm's message was queued (`answer` is empty) or is finished."""

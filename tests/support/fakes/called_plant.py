@@ -83,6 +83,9 @@ class Plant:
         self.clock.advance(0.001)
         self.queue.restarts.collect_checks()
         self.queue.update(self.rules, events, self.lake.snapshot(), self.now)
+        self.save()
+
+    def save(self) -> None:
         for rows in self.queue.take_changes(self.now).values():
             self._unwritten.append(rows)
             self.rows |= {row["call"]: row for row in rows.to_pylist()}

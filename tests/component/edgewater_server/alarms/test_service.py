@@ -20,11 +20,12 @@ import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from edgewater.system.clock import ManualClock
+from edgewater_server.alarms.controls.tables import mark_restored
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.delivery import retries
 from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import mqtt
-from edgewater_server.alarms.receivers.payloads import format_topic
+from edgewater_server.alarms.receivers.payloads import build_payload, format_topic
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.table import MESSAGES
@@ -412,6 +413,35 @@ def store(messages):
         process.run_once()
         assert came == [("lamps/boiler-1", event) for event in ("raised", "raised", "ended")]
         assert process.get_status_fields()["messages_waiting"] == 0
+
+    @pytest.mark.parametrize(("stop", "repeats"), [("crash", 1), ("orderly", 0), ("restore", 0), ("crash, over", 0)])
+    def test_command_of_an_open_alarm_is_published_again_only_after_a_crash(
+        self, stack: AlarmSetup, monkeypatch: pytest.MonkeyPatch, stop: str, repeats: int
+    ) -> None:
+        commands: list[bytes] = []
+
+        def published(receiver: Any, messages: Any) -> Iterator[Outcome]:
+            for one in messages:
+                commands.append(build_payload(receiver, one))
+                yield SENT
+
+        monkeypatch.setattr(mqtt, "send", published)
+        process = self.hot(stack, '[to.me]\nmqtt = "plug"\nserver = "mqtt://127.0.0.1"\ntext = "ON"\nover = "OFF"')
+        process.run_once()
+        process.run_once()
+        if stop == "orderly":
+            process.close()
+        elif stop == "restore":
+            mark_restored(stack.lake)
+        elif stop == "crash, over":
+            stack.lake.write({"readings": readings(20, seq=20, ago_s=200)})
+
+        process = stack.start_service()
+        process.run_once()
+        process.run_once()
+        process._is_loaded = False  # Loading the state again, as after an edit, is no crash.
+        process.run_once()
+        assert commands == [b"ON"] * (1 + repeats) + [b"OFF"] * (stop == "crash, over")
 
 
 def test_check_escapes_characters_that_the_locale_cannot_encode(tmp_path: Path) -> None:

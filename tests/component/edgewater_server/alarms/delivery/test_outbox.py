@@ -382,3 +382,32 @@ def test_failure_is_told_to_the_receivers_of_the_same_rules_or_else_to_all(tmp_p
     file = tmp_path / "edgewater.toml"
     file.write_text(rules + shift + lamp(name="lamp") + "".join(hook(A, name=name) for name in "abc"))
     assert choose_substitutes(AlarmConfig(file), failing) == told
+
+
+@pytest.mark.parametrize("is_one_open", [False, True])
+def test_lamp_gets_no_command_of_an_alarm_that_ended_during_an_outage(tmp_path, change, is_one_open) -> None:
+    world = World(tmp_path, lamp())
+    world.down["lamp"] = 60
+    for device in ("oven", "pump"):
+        world.start(device)
+        world.end(device)
+    if is_one_open:
+        world.start("fan")
+    change(world, lamp())
+    world.down.clear()
+    world.run(61)
+    assert world.events_at("lamp") == (["raised"] if is_one_open else ["ended", "ended"])
+
+
+def test_lamp_gets_no_command_whose_end_release_0_7_has_dropped(tmp_path) -> None:
+    world = World(tmp_path, lamp())
+    world.down["lamp"] = 60
+    world.start()
+    world.end()
+    [_, end] = [message for waiting in world.outbox.waiting.values() for message in waiting.values()]
+    world.outbox.record_outcome(end, "another alarm lasts", world.now)
+    world.run()
+    world.down.clear()
+    world.restart(lamp())
+    world.run()
+    assert world.arrived == []

@@ -1,0 +1,47 @@
+"""Tell which MQTT receivers with `text` and `over`, such as lamps, the open alarms keep switched on."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.receivers.payloads import format_topic
+from edgewater_server.alarms.tracker import AlarmTracker
+
+from .notification import Notification
+from .outbox import NotificationOutbox
+
+__all__ = ["LitLamps"]
+
+
+class LitLamps:
+    """The state during one pass. An alarm whose end is held counts as open."""
+
+    def __init__(self, outbox: NotificationOutbox, tracker: AlarmTracker) -> None:
+        self._outbox = outbox
+        self._tracker = tracker
+
+    def is_lit(self, receiver: Receiver, message: Notification) -> bool:
+        """Return True if an alarm keeps the topic of `message` switched on."""
+        return _get_topic(receiver, message.fields) in self._topics
+
+    def is_over(self, message: Notification) -> bool:
+        """Return True if the alarm of `message` has ended. An earlier release may have dropped that end already."""
+        return message.number not in self._numbers
+
+    @cached_property
+    def _numbers(self) -> set[str]:
+        numbers = {str(entry.alarm) for entry in self._tracker.open.values()}
+        return numbers | {message.number for message in self._outbox.list_held()}
+
+    @cached_property
+    def _topics(self) -> set[tuple[str, str]]:
+        book = self._outbox.book
+        routes = [*self._outbox.list_routes(self._tracker.open.values())]
+        for message in self._outbox.list_held():
+            routes += [(book[target], message.fields) for target in book.resolve(message.destination)]
+        return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}
+
+
+def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
+    return receiver.server, format_topic(receiver.places[0], fields)
