@@ -19,6 +19,7 @@ COMMANDS = {
         "list devices and when each last sent data; edit their details",
     ),
     "alarms": ("edgewater_server.cli.alarms:add_alarms_commands", "list, acknowledge and test alarms on your readings"),
+    "controls": ("edgewater_server.cli.controls:add_controls_command", "list and set switches and setpoints"),
     "console": (
         "edgewater_server.cli.console:add_console_command",
         "serve the web console without `up`; manage its users",

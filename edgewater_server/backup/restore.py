@@ -23,6 +23,7 @@ from edgewater.system.files.durable_copies import PIECE_BYTES, compute_checksum,
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater.system.shared_files.restored_sessions import write_restored_epochs
+from edgewater_server.alarms.controls.tables import mark_restored as mark_lake_restored
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.site.data_directory import RESTORING, DirectoryLock
 from edgewater_server.site.data_folder import ignore_data_in_git, list_spool_epochs
@@ -94,8 +95,9 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
 
 
 def _record_gap(lake: str, manifest: Manifest) -> None:
-    """Record that rows since the backup may be missing, unless a worker can tell from the log whether they are."""
+    """Record the restore, and that later rows may be missing, unless a worker can tell that from the log."""
     with open_commits(lake) as commits:
+        mark_lake_restored(commits)  # This pauses the controls, whose people's values may have changed since.
         # A log from the same backup matches the lake perfectly, and after a drain any log does.
         if "log" in manifest.folders or commits.read_position(*FOLLOWED_LOG).state == DRAINED.encode():
             commits.write(build_unknown_gap(GapCause.RESTORED, commits.clock.time_us()))

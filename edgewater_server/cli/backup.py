@@ -34,6 +34,9 @@ _LOSSES_BESIDE_LAKE = """\
 rows that were only in the old host's journals or in its own device's spool are lost
 the history of imports and the state of this host's functions are as of {time}; the lake has the later rows, so do not
 repeat or continue an import"""
+_PAUSED_CONTROLS = """\
+controls are paused, and values that people have set are void: only `force` acts until somebody chooses a value or Auto
+for each, in the console or with `edgewater controls set`"""
 _TO_REPEAT = """\
 changes since the backup of {time} are undone; repeat those that you made:
 - revocations and retirements (`ca revoke`, `devices remove`): until then, those devices and logins are let in again
@@ -165,6 +168,8 @@ def _reject_folder_of_backups(path: Path) -> None:
 def _restore(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.restore import CONTROLLER_FOLDER, restore
     from lake.stores.object_store_url import is_url
+    from lake.stores.paths import table_folder
+    from lake.tables.own_tables import CONTROLS
     from stream_jobs.cluster_hosts import read_cluster
 
     _reject_folder_of_backups(arguments.backup)
@@ -202,6 +207,8 @@ def _restore(arguments: argparse.Namespace) -> int:
             if may_have_hosts:
                 print(f"if hosts have joined since and {manifest.lake} is intact, delete that folder instead")
         paragraphs = [_LOSSES, _TO_REPEAT, _TO_REPEAT_FOR_TABLES]
+        if any(path.startswith(f"lake/{table_folder(CONTROLS)}/") for path in manifest.files):
+            paragraphs.insert(1, _PAUSED_CONTROLS)
 
     if may_have_hosts:
         paragraphs.append(_TO_REPEAT_FOR_HOSTS)

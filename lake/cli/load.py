@@ -50,6 +50,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
     from lake.refresh.reloading import may_have_been_loaded, reload_table
     from lake.snapshot import unwrap_snapshot
     from lake.tables.schema import BUILTIN_TABLES
+    from lake.user_transactions.guard import check_user_append
 
     name: str = arguments.table
     options = FileOptions(
@@ -57,6 +58,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
     )
     with open_selected_lake(arguments) as lake:
         snapshot = unwrap_snapshot(lake.snapshot())
+        check_user_append(snapshot, name)
         types = {column.name: column.type for column in snapshot.columns(name)} if name in snapshot.tables else {}
         has_device_data = bool(types) and (name in BUILTIN_TABLES or {"epoch", "seq"} <= types.keys())
         if has_device_data and not may_have_been_loaded(snapshot, name):

@@ -28,11 +28,12 @@ class StreamConflict(NamedTuple):
 
 
 def list_contested_tables(snapshot: InternalSnapshot) -> list[str]:
-    """Return the tables that a stream has written under a name of Edgewater or of a job's view. No rows are read."""
+    """Return the tables that others have written under a name of Edgewater or of a job's view. No rows are read."""
     snapshot = snapshot.with_usurped_tables()
     job_views = {entry.name for entry in snapshot.catalog if entry.kind == "view"}
     names = STATE_TABLES.union(BUILTIN_VIEWS, job_views)
-    return [table for table in sorted(names) if has_provenance(snapshot.stored_columns(table))]
+    tables = {table: snapshot.stored_columns(table) for table in sorted(names)}
+    return [table for table, columns in tables.items() if has_provenance(columns) or is_usurped(table, columns)]
 
 
 def find_stream_conflicts(snapshot: InternalSnapshot) -> list[StreamConflict]:
@@ -41,6 +42,12 @@ def find_stream_conflicts(snapshot: InternalSnapshot) -> list[StreamConflict]:
     entries = {entry.name: entry for entry in snapshot.catalog}
     conflicts = []
     for table in list_contested_tables(snapshot):
+        if not has_provenance(snapshot.stored_columns(table)):
+            evidence = f"a user or a job has created Edgewater's own table {table}, so controls cannot work"
+            fix = f"run `edgewater lake drop {table}`, and give your rows another table"
+            conflicts.append(StreamConflict(table, evidence, fix, is_problem=True))
+            continue
+
         fix = f"rename the stream, and run `edgewater lake drop {table}`"
         if table in STATE_TABLES:
             if evidence := _describe_own_table(snapshot, table):

@@ -1,7 +1,7 @@
 """Drop one of the user's own tables: empty it, and hide it until something is written under its name again.
 
 The first write under the name replaces the columns (see `transaction_stager.py`). Of Edgewater's own tables, only what
-a stream has written there can be dropped.
+a stream has written there can be dropped, and a table that a user created before its name was reserved.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def check_drop(snapshot: InternalSnapshot, table: str) -> None:
     snapshot = snapshot.with_usurped_tables()
     if table in STATE_TABLES and has_provenance(snapshot.stored_columns(table)):
         return
-    if table in OWN_TABLES:
+    if table in OWN_TABLES and not is_usurped(table, snapshot.stored_columns(table)):
         raise RejectError(f"table {table} is Edgewater's own, and cannot be dropped")
 
     entries = list_entries(snapshot)

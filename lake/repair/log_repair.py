@@ -20,8 +20,10 @@ from lake.damage.inspection import is_disk_error
 from lake.repair.file_moves import replace_file, set_aside
 from lake.repair.losses import LOSSES
 from lake.repair.undone_erasures import carry_erasures
+from lake.snapshots.progress import ProgressStore
 from lake.stores import paths
 from lake.stores.storage import Storage
+from lake.tables.own_tables import RESTORED_POSITION
 from lake.tables.staging import stage
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.identity import encode_identity, read_identity
@@ -130,7 +132,7 @@ def roll_back(storage: Storage, state: LogState, loss_rows: pa.Table) -> None:
 
     No record number or Delta version of a remaining table is used again, because other processes may have cached them.
     The new state has a commit of `loss_rows`, so that no crash can leave the rollback unrecorded. That commit also
-    lists the devices that the caller must erase again.
+    lists the devices that the caller must erase again, and pauses the controls, since a person's Off may be lost.
     """
     last = _find_last_number(storage)
     later_records = []
@@ -143,6 +145,8 @@ def roll_back(storage: Storage, state: LogState, loss_rows: pa.Table) -> None:
         # Erasing again would commit these rows, and remove those that came after the erasure. The message log has them.
         for name in storage.list(paths.HELD):
             storage.delete(f"{paths.HELD}/{name}")
+
+    links.append(ProgressStore(storage, state.chains).update_state(*RESTORED_POSITION, b""))
 
     versions = dict(state.published.versions) if state.published else {}
     for table in storage.list(paths.TABLES):

@@ -15,9 +15,11 @@ __all__ = [
     "CONTROLS",
     "CONTROL_REQUESTS",
     "CONTROL_TABLES",
+    "DEFAULT_AGES_S",
     "FROM_STREAM_SQL",
     "MERGED_STATE_TABLES",
     "OWN_TABLES",
+    "RESTORED_POSITION",
     "STATE_TABLES",
     "has_provenance",
     "is_usurped",
@@ -27,6 +29,8 @@ CONTROLS = "edgewater_controls"
 CONTROL_REQUESTS = "edgewater_control_requests"
 CONTROL_TABLES = frozenset({CONTROLS, CONTROL_REQUESTS})
 """Their rows switch machines, so users' transactions cannot write them."""
+RESTORED_POSITION = "controls/restored", 0
+"""A restore or a rollback of the lake advances this position, and the alarm service then pauses the controls."""
 MERGED_STATE_TABLES = CONTROL_TABLES | {
     "edgewater_alarms",
     "edgewater_calls",
@@ -47,6 +51,8 @@ STATE_TABLES = MERGED_STATE_TABLES | {
 }
 """The tables in which Edgewater keeps its own state."""
 OWN_TABLES = STATE_TABLES.union(BUILTIN_TABLES)
+DEFAULT_AGES_S = {CONTROL_REQUESTS: 365 * 86_400}
+"""The retention periods that apply unless the settings give others."""
 
 FROM_STREAM_SQL = "seq IS NOT NULL"
 """The condition for the rows that a stream has written, in a table that `has_provenance()`."""

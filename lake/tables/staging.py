@@ -22,7 +22,7 @@ from edgewater.system.crash_points import crash_point
 from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.aggregate import build_merge_sql, is_mergeable
-from lake.tables.own_tables import is_usurped
+from lake.tables.own_tables import has_provenance, is_usurped
 from lake.tables.parquet_writer import write_file
 from lake.tables.row_regions import find_changed_region
 from lake.tables.schema import (
@@ -133,8 +133,9 @@ def _compute_columns(table: str, rows: pa.Table, schemas: Mapping[str, tuple[Col
     elif is_usurped(table, present):
         # A service then waits for the drop, instead of exiting and stopping the site. Only its rows have merge rules.
         is_own = any(MERGE_RULE_KEY in (field.metadata or ()) for field in rows.schema)
+        creator = "a stream of that name" if has_provenance(present) else "a user or a job"
         raise (RetryError if is_own else RejectError)(
-            f"table {table} was created by a stream of that name, so Edgewater cannot keep its own rows there; run "
+            f"table {table} was created by {creator}, so Edgewater cannot keep its own rows there; run "
             f"`edgewater lake drop {table}`"
         )
     columns = extend_columns(add_builtin_columns(present, table), rows.schema, table)

@@ -21,8 +21,8 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import TIME, merged_column
 from lake.commits import Commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.tables.own_tables import CONTROL_REQUESTS, CONTROLS
-from lake.tables.staging import PositionUpdate
+from lake.snapshots.progress import ProgressStore
+from lake.tables.own_tables import CONTROL_REQUESTS, CONTROLS, RESTORED_POSITION
 
 __all__ = [
     "AUTO",
@@ -52,7 +52,6 @@ AUTO = "auto"
 """The value of a request that leaves a target to its alarms and its default."""
 
 _NO_TIME = datetime.fromtimestamp(0, UTC)
-_RESTORED = "controls/restored", 0
 
 
 class Source(StrEnum):
@@ -221,10 +220,11 @@ def build_control_rows(
 
     `changed_at` must be later than that of the rows that these replace.
     """
-    rows = [_encode_target(target) for target in targets]
+    # Compaction merges only rows that have no nulls.
+    rows = [_encode_target(target) | {"declaration": ""} for target in targets]
     for name, declaration in (declarations or {}).items():
         text = "" if declaration is None else msgspec.json.encode(declaration).decode()
-        rows.append({"control": name, "device": "", "declaration": text})
+        rows.append(_encode_target(TargetRecord(control=name, device="")) | {"declaration": text})
     return pa.Table.from_pylist([row | {"changed_at": changed_at} for row in rows], _CONTROLS_SCHEMA)
 
 
@@ -262,19 +262,10 @@ def build_request_rows(requests: Iterable[ControlRequest]) -> pa.Table:
 
 def mark_restored(lake: Commits) -> None:
     """Record that the lake is a restored copy, whose requests and people's values are out of date."""
-    update = PositionUpdate(
-        job=_RESTORED[0],
-        partition=_RESTORED[1],
-        origin_transaction=read_restore_mark(lake),
-        offset=0,
-        topic_id="",
-        last_record_crc=None,
-        state=b"",
-    )
-    lake.write({}, [update])
+    lake.write({}, [ProgressStore(lake.storage, lake.list_positions()).update_state(*RESTORED_POSITION, b"")])
 
 
 def read_restore_mark(lake: Commits) -> int:
     """Return a number that grows with each restore of the lake, or 0. The service stores the one that it has seen."""
-    position = lake.list_positions().get(_RESTORED)
+    position = lake.list_positions().get(RESTORED_POSITION)
     return 0 if position is None else position.transaction

@@ -26,6 +26,7 @@ class ControlView(msgspec.Struct, frozen=True, kw_only=True):
     range: tuple[float, float] | None
     users: tuple[str, ...]
     has_default: bool
+    has_pattern: bool = False
     revision: int
     state: State
     detail: str
@@ -61,6 +62,7 @@ def _build_view(declaration: Declaration, target: TargetRecord) -> ControlView:
         range=declaration.range,
         users=declaration.users,
         has_default=declaration.default is not None,
+        has_pattern=declaration.device != target.device,
         revision=target.revision,
         state=target.state,
         detail=target.detail,

@@ -1,12 +1,15 @@
 """The controls' tables, their views and people's requests, on a real lake."""
 
+import json
 from datetime import UTC, datetime, timedelta
 
+import pyarrow as pa
 import pytest
 from msgspec.structs import replace
 
-from edgewater.errors import RejectError
-from edgewater_server.alarms.controls import tables
+import lake
+from edgewater.errors import EdgewaterError, RejectError, RetryError
+from edgewater_server.alarms.controls import requests, tables
 from edgewater_server.alarms.controls.requests import submit_request, wait_for_verdict
 from edgewater_server.alarms.controls.tables import (
     CONTROL_REQUESTS,
@@ -19,6 +22,10 @@ from edgewater_server.alarms.controls.tables import (
 )
 from edgewater_server.alarms.controls.views import describe_control, list_controls
 from lake.commits import open_commits
+from lake.devices.erasure import erase_device
+from lake.doctor.stream_tables import find_stream_conflicts
+from lake.refresh.dropping import drop_table
+from tests.support.data.backups import run_command
 
 NOON = datetime(2026, 5, 1, 12, tzinfo=UTC)
 DECLARATIONS = {
@@ -43,9 +50,9 @@ HEATING = TargetRecord(control="heating", device="radiator-1", wanted=21.1234567
 
 @pytest.fixture
 def commits(tmp_path):
-    with open_commits(tmp_path / "lake", create=True) as lake:
-        lake.write({CONTROLS: tables.build_control_rows([PUMP, HEATING], NOON, DECLARATIONS)})
-        yield lake
+    with open_commits(tmp_path / "lake", create=True) as handle:
+        handle.write({CONTROLS: tables.build_control_rows([PUMP, HEATING], NOON, DECLARATIONS)})
+        yield handle
 
 
 def store(commits, *targets, declarations=None):
@@ -120,3 +127,96 @@ def test_each_restore_raises_the_mark(commits):
         marks.append(tables.read_restore_mark(commits))
 
     assert 0 == marks[0] < marks[1] < marks[2]
+
+
+def test_users_can_neither_add_nor_delete_rows(commits, tmp_path, capsys):
+    request = tables.build_request_rows([submit(commits, "off")])
+    (tmp_path / "rows.csv").write_text("control,device\npump,well\n")
+
+    with lake.open(commits.location) as opened:
+        with pytest.raises(RejectError, match="Edgewater's own"):
+            opened.commit({CONTROL_REQUESTS: request})
+        for table in (CONTROLS, CONTROL_REQUESTS):
+            with pytest.raises(RejectError, match="Edgewater's own"), opened.transaction() as transaction:
+                transaction.overwrite(table, request)
+            with pytest.raises(RejectError, match="Edgewater's own"), opened.transaction() as transaction:
+                transaction.delete(table, "device = 'well'")
+            for arguments in (("load", table, tmp_path / "rows.csv"), ("drop", table, "--yes")):
+                with pytest.raises(RejectError, match="Edgewater's own"):
+                    run_command(capsys, "lake", *arguments, "--dir", commits.location)
+
+
+def test_a_table_from_before_its_name_was_reserved_is_not_obeyed_and_can_be_dropped(commits):
+    row = {"id": "x", "control": "pump", "device": "well", "value": "on", "user": "anna"}
+    commits.write({CONTROL_REQUESTS: pa.Table.from_pylist([row])})
+
+    assert tables.load_pending_requests(commits.snapshot()) == []
+    with pytest.raises(RetryError, match=f"edgewater lake drop {CONTROL_REQUESTS}"):
+        submit(commits, "on")
+    (conflict,) = find_stream_conflicts(commits.snapshot())
+    assert f"edgewater lake drop {CONTROL_REQUESTS}" in conflict.fix
+
+    drop_table(commits, CONTROL_REQUESTS)
+    request = submit(commits, "on")
+    assert tables.load_pending_requests(commits.snapshot()) == [request]
+    assert find_stream_conflicts(commits.snapshot()) == []
+
+
+def test_erasure_removes_a_device_with_its_requests_and_keeps_the_declarations(commits):
+    submit(commits, "on")
+    kept = submit(commits, 20, "heating", request_id="b2")
+
+    erase_device(commits, "well", commits.clock)
+
+    assert tables.load_controls(commits.snapshot()) == (DECLARATIONS, [HEATING])
+    assert tables.load_pending_requests(commits.snapshot()) == [kept]
+
+
+def test_old_requests_expire_without_a_setting_and_changes_of_a_target_can_be_merged(commits):
+    old = replace(submit(commits, "on"), id="old", shown_at=datetime.now(UTC) - timedelta(days=366))
+    commits.write({CONTROL_REQUESTS: tables.build_request_rows([old])})
+    commits.close()
+
+    with lake.open(commits.location) as opened:
+        opened.maintain()
+
+    assert [request.id for request in tables.load_pending_requests(commits.snapshot())] == ["a1"]
+    rows = tables.build_control_rows([HEATING], NOON, {"pump": None})
+    assert [name for name in rows.column_names if rows[name].null_count] == []
+
+
+@pytest.mark.parametrize(
+    ("verdict", "error"), [(Verdict.ACCEPTED, ""), (Verdict.REFUSED, "refused: too old"), (None, "did not answer")]
+)
+def test_command_stores_the_user_and_reports_the_verdict(commits, capsys, monkeypatch, verdict, error):
+    def judge_then_wait(handle, request, timeout_s):
+        if verdict:
+            judged = replace(request, verdict=verdict, reason="too old", judged_at=NOON)
+            handle.write({CONTROL_REQUESTS: tables.build_request_rows([judged])})
+        return wait_for_verdict(handle, request, 0)
+
+    monkeypatch.setattr(requests, "wait_for_verdict", judge_then_wait)
+    monkeypatch.setenv("LOGNAME", "carla")
+    commits.close()
+
+    arguments = "controls", "set", "heating", "radiator-1", "21.5", "--dir", commits.location
+    if error:
+        with pytest.raises(EdgewaterError, match=error):
+            run_command(capsys, *arguments)
+    else:
+        assert "21.5 is accepted" in run_command(capsys, *arguments).out
+
+    stored = commits.snapshot().query(f"SELECT user, value FROM {CONTROL_REQUESTS}").dicts()
+    assert stored == [{"user": "carla", "value": "21.5"}]
+
+
+def test_command_lists_the_targets_and_guesses_no_device_of_a_pattern(commits, capsys):
+    def run(*arguments):
+        return run_command(capsys, "controls", "--dir", commits.location, *arguments)
+
+    assert "Wanted on, by anna until" in run().out
+    assert [item["wanted"] for item in json.loads(run("--json").out)] == [21.123456789, "on"]
+    with pytest.raises(RejectError, match="name one of radiator-1"):
+        run("set", "heating", "20")
+    with pytest.raises(RejectError, match="the controls are heating, pump"):
+        run("set", "fan", "on")

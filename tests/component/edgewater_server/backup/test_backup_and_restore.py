@@ -11,6 +11,7 @@ import shutil
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ import pytest
 
 import lake
 from edgewater.errors import StopError
+from edgewater_server.alarms.controls.tables import CONTROLS, TargetRecord, build_control_rows, read_restore_mark
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.backup.restore import _record_gap
 from edgewater_server.site.manifest import read_manifest, write_manifest
@@ -314,6 +316,16 @@ def test_old_backup_shares_only_intact_files_and_is_deleted_only_by_its_stack(ru
     assert (new / intact.relative_to(old)).samefile(intact)
     assert (new / damaged.relative_to(old)).read_bytes() == Path("new", damaged.relative_to(old)).read_bytes()
     assert f"deleted {old}\n" in run("backup", COPIES, "--dir", "new", "--keep", "2").out
+
+
+def test_restore_marks_the_lake_and_says_that_controls_are_paused(run: Command) -> None:
+    with open_commits(DATA / "lake") as commits:
+        commits.write({CONTROLS: build_control_rows([TargetRecord(control="pump", device="well")], datetime.now(UTC))})
+
+    assert "controls are paused" in run("restore", back_up(run), "--dir", "new").out
+
+    with open_commits(DATA / "lake") as original, open_commits("new/lake") as restored:
+        assert read_restore_mark(restored) > read_restore_mark(original) == 0
 
 
 def test_restore_shows_its_gap_although_the_lease_in_the_backup_has_a_living_holder(run: Command) -> None:
