@@ -15,7 +15,7 @@ problem, because data is lost or at risk. A warning keeps the stack from being c
 LOSS_REPORT_S = 3600.0
 """A single loss of data is a condition for this long."""
 
-_SHARED_KINDS = ("damage", "deployment", "device", "disk", "host", "link", "receiver", "table")
+_SHARED_KINDS = ("control", "damage", "deployment", "device", "disk", "host", "link", "receiver", "table")
 """Such a condition stays the same when another service takes over reporting it."""
 _PROCESS_KINDS = ("alert", "client", "loss", "thread")
 """Two services that have such a warning mean different things."""

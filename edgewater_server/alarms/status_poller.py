@@ -35,6 +35,7 @@ class StatusPoller:
             rule.kind in (RuleKind.NO_DATA, RuleKind.PROBLEM) or rule.change or rule.table
             for rule in rules.alarms.values()
         )
+        needs_devices |= any(control.has_pattern for control in rules.controls.values())
         return self._read_status(needs_devices or rules.home_assistant is not None)
 
     @contextmanager

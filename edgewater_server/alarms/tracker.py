@@ -31,7 +31,7 @@ from lake.devices.expectation import is_retired
 from lake.query.engine import QueryLimits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-from .occurrence import NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_end
+from .occurrence import NOT_EXPECTED, NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED, AlarmKey, Occurrence, format_end
 from .routing import AlarmRouter
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 
@@ -39,6 +39,7 @@ __all__ = ["AlarmRecord", "AlarmTracker"]
 
 HISTORY_PERIOD = timedelta(days=30)
 _KEYS_MAX = 10_000
+_EDIT_REASONS = (NOT_EXPECTED, NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED)
 _LATE_AFTER = timedelta(days=1)
 """An alarm that had ended longer ago than this when it was detected is late, and goes only to mail and chat."""
 
@@ -118,6 +119,8 @@ class AlarmTracker:
         self.muted: dict[AlarmKey, datetime] = {}
         self.events: list[tuple[AlarmRecord, str, str]] = []
         """The changes that need a notification, as tuples of alarm, event name and text."""
+        self.ended_by_edit: set[AlarmKey] = set()
+        """The alarms, even closed ones, that an edit of the settings or the registry has ended. Callers clear it."""
         self._first_run_at = first_run_at
         self._by_series = defaultdict[SeriesKey, list[AlarmRecord]](list)
         self._changed: set[AlarmRecord] = set()
@@ -182,6 +185,10 @@ class AlarmTracker:
     def is_holding(self, key: AlarmKey) -> bool:
         """Return True if there is an alarm for `key` whose condition has not ended, even if a user has closed it."""
         return key in self.open or key in self.closed
+
+    def list_holding_keys(self) -> list[AlarmKey]:
+        """Return the keys for which `is_holding()` is true."""
+        return [*self.open, *self.closed]
 
     def list_holding(self, kind: RuleKind) -> list[Occurrence]:
         """Return the alarms of one kind of rule whose condition has not ended."""
@@ -344,6 +351,8 @@ class AlarmTracker:
         """Record that the alarm's condition no longer holds, and end the alarm if it is open."""
         entry.condition_until = entry.condition_until or entry.condition_since
         self._changed.add(entry)
+        if reason in _EDIT_REASONS:
+            self.ended_by_edit.add(entry.key)
         if entry.state == "raised":
             self._announce_over(entry, until, reason)
         elif self.closed.get(entry.key) is entry:

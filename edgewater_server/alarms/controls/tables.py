@@ -70,6 +70,7 @@ class State(StrEnum):
     IDLE = "idle"
     CONFIRMED = "confirmed"
     SENT = "sent"
+    CHANGED = "changed"
     WAITING = "waiting"
     PAUSED = "paused"
     PROBLEM = "problem"
@@ -122,6 +123,23 @@ class TargetRecord(msgspec.Struct, kw_only=True):
     hand_until: datetime | None = None
     reported: Value | None = None
     reported_at: datetime | None = None
+
+    # Only the service reads the rest. A time that ends in `_s` is a steady time, or 0 for none.
+    hand_until_s: float = 0.0
+    pause: str = ""
+    is_used: bool = False
+    """Whether it has had a value, or a person has chosen Auto. Only then does the default apply."""
+    is_settled: bool = False
+    """Whether `wanted` was confirmed, or sent if nothing can confirm it. That ends the retries."""
+    settled_s: float = 0.0
+    waiting_since_s: float = 0.0
+    is_changed_at_device: bool = False
+    run: str = ""
+    forced_by: str = ""
+    """The rule and the device of each alarm with `force`, as JSON."""
+    address: str = ""
+    """A digest of the settings that choose the actuator. `message` is one of those that say what it gets."""
+    message: str = ""
 
 
 class ControlRequest(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,7 +24,15 @@ from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.records import Column
 from lake.views.inheritance import build_gateway_sql
 
-__all__ = ["EVENT_TIME_SQL", "IS_LIVE_SQL", "SeriesKey", "SeriesSummary", "ValueReader", "read_latest_times"]
+__all__ = [
+    "EVENT_TIME_SQL",
+    "IS_LIVE_SQL",
+    "SeriesKey",
+    "SeriesSummary",
+    "ValueReader",
+    "read_latest_device_times",
+    "read_latest_times",
+]
 
 _CLOCK_AHEAD_MAX = timedelta(minutes=1)
 EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-02' AND r.received_at + INTERVAL 1 MINUTE
@@ -230,6 +238,25 @@ def read_latest_times(
         relations = [_select_arrived_since(snapshot, table, since) for table in tables]
         for batch in stream_query_batches(relations, sql, [since, devices]):
             latest |= {(row["device"], row["name"], stream): row["latest"] for row in iter_row_dicts(batch)}
+    return latest
+
+
+def read_latest_device_times(
+    snapshot: InternalSnapshot, stream: str, devices: list[str], since: datetime
+) -> dict[str, datetime]:
+    """Return the time of the latest live reading, or row of `stream`, of the devices that have one since `since`."""
+    is_text = f"NOT {_format_membership('lower(value)', UNAVAILABLE_TEXTS)}"
+    latest: dict[str, datetime] = {}
+    for table in _list_tables(snapshot, stream, with_text=True):
+        if stream:
+            source, is_value = select_values(snapshot, stream, ["device"]), "true"
+        else:
+            source, is_value = f"FROM {table}", is_text if table == READINGS_TEXT else "NOT isnan(value)"
+        sql = f"""SELECT device, max({EVENT_TIME_SQL}) AS latest FROM ({source}) r
+            WHERE received_at >= ? AND device IN ? AND {is_value} AND {IS_LIVE_SQL} GROUP BY ALL"""  # noqa: S608 - quoted
+        for batch in stream_query_batches([_select_arrived_since(snapshot, table, since)], sql, [since, devices]):
+            for row in iter_row_dicts(batch):
+                latest[row["device"]] = max(row["latest"], latest.get(row["device"], row["latest"]))
     return latest
 
 

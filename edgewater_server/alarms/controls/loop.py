@@ -1,0 +1,284 @@
+"""The part of the alarm service that runs the controls. Each pass decides, is stored, and only then sends.
+
+Guarantees: a request's verdict is stored in the same transaction as its effect. Retries, repeats and reports that
+change nothing are not stored.
+
+Limits: a stop that was not clean counts as a crash of the server, and so clears the confirmations.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pyarrow as pa
+
+from edgewater.status.notices import Notice
+from edgewater.status.services import ControlProblem
+from edgewater.system.clock import Clock, read_utc
+from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.config_types import DeviceDetails
+from edgewater_server.alarms.silence.ingest_status import IngestStatus
+from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.tracker import AlarmTracker
+from lake.commits import Commits
+from lake.devices.last_seen import list_seen_devices
+from lake.devices.registry import ALL_DEVICES
+from lake.devices.tombstones import TOMBSTONES_POSITION, Tombstones, decode_tombstones
+from lake.snapshots.internal_snapshot import InternalSnapshot
+from stream_jobs.jobs.state_store import StateEntries, StateStore
+
+from .demands import DemandFinder
+from .judging import judge_request
+from .problems import list_notices, list_problems, make_notice, update_state
+from .reports import ReportReader
+from .sending import ControlSender
+from .tables import CONTROL_REQUESTS, ControlRequest, build_request_rows, load_pending_requests, read_restore_mark
+from .target import RESTORED, Target
+from .target_set import TargetSet
+from .transport import ControlTransport
+from .wanted import Demands, TargetKey
+
+__all__ = ["ControlLoop"]
+
+_STEP = "controls"
+_STOPPED = b"stopped"
+"""Takes the place of the owner's id after a clean stop."""
+_WARNING_S = 3600.0
+_REPORT_LOOKBACK_S = 3600.0
+
+
+class ControlLoop:
+    """Call `load()` and `set_rules()`. In each pass, call `update()`, store the changes, and call `send_due()`."""
+
+    def __init__(
+        self,
+        directory: Path,
+        lake: Commits,
+        store: StateStore,
+        timeline: Timeline,
+        clock: Clock,
+        make_transport: Callable[[], ControlTransport],
+    ) -> None:
+        self._lake = lake
+        self._store = store
+        self._timeline = timeline
+        self._clock = clock
+        self._sender = ControlSender(make_transport, clock, self._verify_ownership)
+        self._reports = ReportReader(directory)
+        self._targets = TargetSet(self._note_release)
+        self._owner = uuid.uuid4().hex.encode()
+        self._is_new_owner = False
+        self._era = timeline.era
+        self._requests_version: int | None = None
+        self._warnings: dict[TargetKey, tuple[float, str]] = {}
+        """The warning about each actuator that was left as it is, and the monotonic time until which it is shown."""
+
+    def load(self, stored: Mapping[tuple[str, str], StateEntries], snapshot: InternalSnapshot) -> None:
+        """Continue from the lake. The attempts of this process go on."""
+        self._stored = {**stored[_STEP, "owner"], **stored[_STEP, "restored"]}
+        self._entries = dict(self._stored)
+        self._verdicts: list[ControlRequest] = []
+        self._requests_version = None
+        self._seen_devices: set[str] | None = None
+        self._erasure: int | None = None
+        self._erased: Tombstones = {}
+        records = self._targets.load(snapshot)
+
+        last_owner = self._stored.get("owner", self._owner)
+        self._is_new_owner |= last_owner != self._owner
+        self._has_crashed = last_owner not in (self._owner, _STOPPED)
+
+        mark = str(read_restore_mark(self._lake)).encode()
+        self._is_restored = mark != self._stored.get("restored", b"0")
+        if self._is_restored:
+            self._entries["restored"] = mark
+            for record in records:
+                record.pause = RESTORED  # Those that are removed may return.
+                record.revision += int(self._timeline.now.timestamp())  # The lost revisions must not occur again.
+
+    def set_rules(self, rules: AlarmConfig, details: DeviceDetails, registered: Iterable[str]) -> None:
+        """Switch to these rules and registry values."""
+        self._controls = rules.controls
+        self._details = details
+        self._demands = DemandFinder(rules, details, self._timeline)
+        self._registered = set(registered) - {ALL_DEVICES}
+        self._apply_controls()
+        if rules.controls:
+            self._entries["owner"] = self._owner
+
+    def _apply_controls(self) -> None:
+        self._targets.set_controls(self._controls, self._details, self._timeline.steady.timestamp())
+        self._targets.add_devices(self._registered)
+
+    def _note_release(self, key: TargetKey, warning: str) -> None:
+        self._sender.release(key)
+        self._warnings.pop(key, None)
+        if warning:
+            self._warnings[key] = self._clock.monotonic_s() + _WARNING_S, warning
+
+    def update(self, snapshot: InternalSnapshot, document: IngestStatus | None, tracker: AlarmTracker) -> None:
+        """Decide what each target wants, from the alarms, the results, the devices' reports and the requests."""
+        self._decided_s = self._clock.monotonic_s()
+        now_s = self._timeline.steady.timestamp()
+        paused: set[TargetKey] = set()
+        if self._controls:
+            demands = self._demands.find(tracker, snapshot)
+            self._follow_erasures()
+            self._find_devices(snapshot, document, (device for _, device in demands))
+            paused = self._apply_demands(demands, tracker, now_s)
+        self._has_crashed = self._is_restored = False
+
+        self._sender.collect(self._targets.active, now_s)
+        if self._controls:
+            self._apply_reports(snapshot, now_s)
+        self._judge_requests(snapshot, paused, now_s)
+        for target in self._targets.active.values():
+            target.record.hand_until = self._to_wall(target.record.hand_until_s) if target.hand_lapses else None
+            update_state(target, now_s, self._decided_s)
+
+    def _follow_erasures(self) -> None:
+        position = self._lake.list_positions().get(TOMBSTONES_POSITION)
+        erasure = 0 if position is None else position.transaction
+        if erasure == self._erasure:
+            return
+
+        erased = decode_tombstones(self._lake.read_position(*TOMBSTONES_POSITION).state)
+        if self._erasure is not None:
+            devices = {device for device, at_us in erased.items() if at_us != self._erased.get(device)}
+            for device in devices:
+                self._targets.forget_device(device)
+            self._registered -= devices
+            self._seen_devices = None if self._seen_devices is None else self._seen_devices - devices
+            self._apply_controls()
+        self._erasure = erasure
+        self._erased = erased
+
+    def _find_devices(self, snapshot: InternalSnapshot, document: IngestStatus | None, alarmed: Iterable[str]) -> None:
+        if not any(control.has_pattern for control in self._controls.values()):
+            return
+
+        self._targets.add_devices(device for device in alarmed if device not in self._erased)
+        if self._seen_devices is None:
+            self._seen_devices = set(list_seen_devices(snapshot)[0])
+        self._targets.add_devices(self._seen_devices)
+        if document is not None:
+            listed = document["devices"]["devices"]
+            present = (item for item in listed if item["seen_at"] * 1e6 > self._erased.get(item["device"], 0))
+            self._targets.add_devices(item["device"] for item in present)
+
+    def _apply_demands(
+        self, demands: Mapping[TargetKey, Demands], tracker: AlarmTracker, now_s: float
+    ) -> set[TargetKey]:
+        """Return the targets whose pause has begun."""
+
+        def is_disowned(rule: str, device: str) -> bool:
+            # An alarm that holds, and forces no more, has lost its `force` by an edit.
+            return any(key[:2] == (rule, device) for key in (*tracker.ended_by_edit, *tracker.list_holding_keys()))
+
+        for key, target in self._targets.active.items():
+            if self._is_restored:
+                target.pause(RESTORED)
+            if self._has_crashed or self._is_restored:
+                target.doubt(now_s)
+            target.apply_demands(demands.get(key) or Demands(), is_disowned, now_s)
+
+        paused = {key for key, target in self._targets.active.items() if target.is_newly_paused}
+        for key in paused:
+            self._targets.active[key].is_newly_paused = False
+        return paused
+
+    def _apply_reports(self, snapshot: InternalSnapshot, now_s: float) -> None:
+        if self._era != self._timeline.era:
+            self._era = self._timeline.era
+            self._reports.forget()
+
+        targets = self._targets.active
+        since = {key: self._find_report_start(target) for key, target in targets.items() if target.control.confirm}
+        for key, report in self._reports.read(snapshot, self._controls, since).items():
+            arrived_s = (report.arrived_at + self._timeline.find_era(report.arrived_at).steady_offset).timestamp()
+            record = targets[key].record
+            was_settled = record.is_settled
+            is_judged = targets[key].note_report(report.value, arrived_s, now_s)
+            if is_judged and (report.value != record.reported or record.is_settled != was_settled):
+                record.reported, record.reported_at = report
+
+    def _find_report_start(self, target: Target) -> datetime:
+        """Return the wall time after which reports count. It never goes back, since that would cost a query."""
+        if target.reports_from_s is None:
+            lookback_s = self._timeline.steady.timestamp() - _REPORT_LOOKBACK_S
+            target.reports_from_s = target.record.settled_s if target.record.is_settled else lookback_s
+        return self._to_wall(target.reports_from_s)
+
+    def _to_wall(self, steady_s: float) -> datetime:
+        return datetime.fromtimestamp(steady_s, UTC) - self._timeline.era.steady_offset
+
+    def _judge_requests(self, snapshot: InternalSnapshot, paused: set[TargetKey], now_s: float) -> None:
+        if not self.has_new_requests(snapshot):
+            return
+
+        self._requests_version = snapshot.versions.get(CONTROL_REQUESTS)
+        for request in load_pending_requests(snapshot):
+            key = request.control, request.device
+            target = self._targets.active.get(key)
+            self._verdicts.append(judge_request(request, target, read_utc(self._clock), now_s, is_void=key in paused))
+
+    def has_new_requests(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if `snapshot` may have a request that has not been judged."""
+        return snapshot.versions.get(CONTROL_REQUESTS) != self._requests_version
+
+    def has_results(self) -> bool:
+        """Return True if an attempt or a check has finished since the last `update()`."""
+        return self._sender.has_results()
+
+    def take_rows(self, changed_at: datetime) -> dict[str, pa.Table]:
+        """Return the rows that have changed since the last call, by table."""
+        appends = self._targets.take_changes(changed_at)
+        if self._verdicts:
+            appends[CONTROL_REQUESTS] = build_request_rows(self._verdicts)
+            self._verdicts = []
+        return appends
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether the owner or the mark of a restore is not stored yet."""
+        return self._entries != self._stored
+
+    def take_changes(self) -> dict[str, StateEntries]:
+        """Return the state to store, by step name."""
+        changes = {name: value for name, value in self._entries.items() if self._stored.get(name) != value}
+        self._stored = dict(self._entries)
+        return {_STEP: changes}
+
+    def send_due(self) -> None:
+        """Start the attempts that are due. All changes must have been stored, which has fenced an earlier owner."""
+        if self._is_new_owner:
+            self._is_new_owner = False
+            self._sender.hold()
+        self._sender.send_due(self._targets.active.values(), self._decided_s, self._timeline.steady.timestamp())
+
+    def _verify_ownership(self) -> None:
+        self._lake.catch_up()  # A calm pass succeeds without the lake, and so proves nothing.
+        self._store.check_not_taken()
+
+    def list_problems(self) -> list[ControlProblem]:
+        """Return the problems for the status."""
+        return list_problems(self._targets.active.values(), self._targets.crowded)
+
+    def list_notices(self) -> list[Notice]:
+        """Return the warnings and notes for the status."""
+        now_s = self._clock.monotonic_s()
+        self._warnings = {key: warning for key, warning in self._warnings.items() if warning[0] > now_s}
+        warnings = [make_notice("/".join(key), text) for key, (_, text) in self._warnings.items()]
+        return [*list_notices(self._targets.active.values()), *warnings]
+
+    def note_clean_stop(self) -> None:
+        """Let the next owner keep the confirmations. Call this before the last commit."""
+        if "owner" in self._entries:
+            self._entries["owner"] = _STOPPED
+
+    def stop_sending(self) -> None:
+        """Drop the attempts that have not started. This needs no lake."""
+        self._sender.close()

@@ -1,0 +1,206 @@
+"""Send each target's wanted value until it is confirmed, repeat it, and watch the runs of functions.
+
+Guarantees: a target has one attempt at a time. After an unknown outcome, and after a change of the owner, nothing is
+sent until the earlier attempt's deadline has passed, so an old value cannot overtake a new one.
+
+Limits: ATTEMPTS_MAX attempts and as many checks run at once. A function's new run is noticed within CHECK_INTERVAL_S.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
+from typing import NamedTuple
+
+from edgewater.errors import RetryError
+from edgewater.system.backoff import Backoff
+from edgewater.system.clock import Clock
+from stream_jobs.jobs.state_store import StateTakenError
+
+from .target import DEADLINE_S, Round, Target
+from .transport import ControlTransport, RunResult, SendOutcome, SendResult
+from .wanted import TargetKey
+
+__all__ = ["ControlSender"]
+
+ATTEMPTS_MAX = 32
+CHECK_INTERVAL_S = 30.0
+_BACKOFF = Backoff(1.0, 30.0)
+_REPORT_WAIT_S = 5.0
+"""A device that has got a value has at least this long to report it before it gets it again."""
+_TIME_LEFT_S_MIN = 2.0
+
+
+class _Attempt(NamedTuple):
+    round: Round
+    deadline_s: float
+    result: Future[SendResult]
+
+
+class _Check(NamedTuple):
+    round: Round
+    was_wanted: bool
+    result: Future[RunResult]
+
+
+class ControlSender:
+    """The attempts of one owner. `verify_ownership` reads the lake, and raises StateTakenError for a fenced service."""
+
+    def __init__(
+        self, make_transport: Callable[[], ControlTransport], clock: Clock, verify_ownership: Callable[[], None]
+    ) -> None:
+        self._make_transport = make_transport
+        self._transport: ControlTransport | None = None
+        self._clock = clock
+        self._verify_ownership = verify_ownership
+        self._attempts: dict[TargetKey, _Attempt] = {}
+        self._checks: dict[TargetKey, _Check] = {}
+        self._blocked_until_s: dict[TargetKey, float] = {}
+        self._held_until_s = -math.inf
+
+    def hold(self) -> None:
+        """Send nothing until the attempts that an earlier owner has started by now are over."""
+        self._held_until_s = self._clock.monotonic_s() + DEADLINE_S
+
+    def release(self, key: TargetKey) -> None:
+        """Note that a target is gone. Its actuator may return under another name, so all wait for its last attempt."""
+        attempt = self._attempts.get(key)
+        until_s = attempt.deadline_s if attempt else self._blocked_until_s.get(key, -math.inf)
+        self._held_until_s = max(self._held_until_s, until_s)
+
+    def has_results(self) -> bool:
+        """Return True if `collect()` has something to apply."""
+        return any(item.result.done() for items in (self._attempts, self._checks) for item in items.values())
+
+    def collect(self, targets: Mapping[TargetKey, Target], steady_s: float) -> None:
+        """Apply the attempts and checks that have finished. Those of an earlier round confirm nothing."""
+        now_s = self._clock.monotonic_s()
+        self._blocked_until_s = {key: at_s for key, at_s in self._blocked_until_s.items() if at_s > now_s}
+        for key, attempt in list(self._attempts.items()):
+            if not attempt.result.done():
+                continue
+
+            del self._attempts[key]
+            result = attempt.result.result()
+            if result.outcome == SendOutcome.UNKNOWN:
+                self._blocked_until_s[key] = attempt.deadline_s
+            if key in targets and targets[key].round is attempt.round:
+                self._apply_result(targets[key], result, steady_s)
+
+        for key, check in list(self._checks.items()):
+            if check.result.done():
+                del self._checks[key]
+                if key in targets and targets[key].round is check.round:
+                    _apply_check(targets[key], check, steady_s)
+
+    def _apply_result(self, target: Target, result: SendResult, steady_s: float) -> None:
+        current = target.round
+        if result.outcome != SendOutcome.DONE:
+            self._note_failure(current, result.reason)
+            return
+
+        now_s = self._clock.monotonic_s()
+        current.failure = current.check_error = ""
+        current.failing_since_s = math.inf
+        current.check_due_s = now_s + CHECK_INTERVAL_S
+        self._checks.pop(target.key, None)  # Its answer may be older than this one.
+        target.note_success(result.run, steady_s)
+        current.due_s = now_s + max(_REPORT_WAIT_S, _BACKOFF.after_s(current.attempts))
+        if target.record.is_settled:
+            current.attempts = 0
+
+    def _note_failure(self, current: Round, reason: str) -> None:
+        now_s = self._clock.monotonic_s()
+        current.failure = reason
+        current.failing_since_s = min(current.failing_since_s, now_s)
+        current.due_s = now_s + _BACKOFF.after_s(current.attempts)
+
+    def send_due(self, targets: Collection[Target], decided_s: float, steady_s: float) -> None:
+        """Start the attempts and checks that are due. The records, from the monotonic `decided_s`, must be stored."""
+        now_s = self._clock.monotonic_s()
+        self._start_checks(targets, now_s)
+        due = [target for target in targets if self._is_due(target, now_s)]
+        due.sort(key=lambda target: target.round.due_s)
+        del due[ATTEMPTS_MAX - len(self._attempts) :]
+        if not due:
+            return
+
+        # The deadline counts from before the read, so it is over when a new owner has waited.
+        deadline_s = decided_s + DEADLINE_S
+        try:
+            self._verify_ownership()
+        except StateTakenError:
+            raise
+        except RetryError as error:  # Messages are still sent while the lake is away.
+            for target in due:
+                target.round.attempts += 1
+                self._note_failure(target.round, f"the lake cannot be read: {error}")
+            return
+        if deadline_s - self._clock.monotonic_s() < _TIME_LEFT_S_MIN:
+            return  # The lake was slow, and the next pass decides anew.
+
+        for target in due:
+            self._start_attempt(target, deadline_s, steady_s)
+
+    def _is_due(self, target: Target, now_s: float) -> bool:
+        if target.record.wanted is None:
+            return False
+        if target.record.is_settled and not target.control.repeat_s:
+            return False
+        if target.key in self._attempts:
+            return False
+        if now_s < self._blocked_until_s.get(target.key, now_s):
+            return False
+        if now_s < self._held_until_s:
+            return False
+        if target.round.wants_check:
+            return False  # A repeat would hide whether the device was changed by hand.
+        if target.record.is_settled and not target.round.failure:
+            return now_s >= target.round.sent_s + target.control.repeat_s
+        return now_s >= target.round.due_s
+
+    def _start_attempt(self, target: Target, deadline_s: float, steady_s: float) -> None:
+        record, current = target.record, target.round
+        assert record.wanted is not None, "such a target is not due"
+        current.attempts += 1
+        if current.started_s == math.inf and not record.is_settled:
+            current.started_s = target.reports_from_s = steady_s
+        current.sent_s = self._clock.monotonic_s()
+        result = self._get_transport().start_send(target.control, record.device, record.wanted, deadline_s)
+        self._attempts[target.key] = _Attempt(current, deadline_s, result)
+
+    def _start_checks(self, targets: Collection[Target], now_s: float) -> None:
+        due = [target for target in targets if self._is_check_due(target, now_s)]
+        due.sort(key=lambda target: target.round.check_due_s)
+        for target in due[: ATTEMPTS_MAX - len(self._checks)]:
+            target.round.check_due_s = now_s + CHECK_INTERVAL_S
+            result = self._get_transport().start_run_check(target.control, target.record.device)
+            self._checks[target.key] = _Check(target.round, target.round.wants_check, result)
+
+    def _is_check_due(self, target: Target, now_s: float) -> bool:
+        if not (target.control.call and target.record.is_settled) or target.record.is_changed_at_device:
+            return False
+        if target.key in self._checks or target.key in self._attempts:
+            return False
+        return target.round.wants_check or now_s >= target.round.check_due_s
+
+    def _get_transport(self) -> ControlTransport:
+        if self._transport is None:
+            self._transport = self._make_transport()
+        return self._transport
+
+    def close(self) -> None:
+        """Drop the attempts that have not started."""
+        if self._transport is not None:
+            self._transport.close()
+
+
+def _apply_check(target: Target, check: _Check, steady_s: float) -> None:
+    result = check.result.result()
+    target.round.check_error = result.error
+    if check.was_wanted and target.round.wants_check:
+        target.round.wants_check = False
+        target.round.is_run_checked = True
+    if not result.error:
+        target.note_run(result.run, steady_s)
