@@ -140,13 +140,23 @@ class CoverageMeter:
                 reason = self._explain_blindness(snapshot, rule, coverage)
                 coverage.warning = f"{format_rule_setting(rule)} watches {remainder}: {reason}"
             else:
-                coverage.warning = _describe_unfinished_windows(snapshot, rule)
+                coverage.warning = _describe_unfinished_windows(snapshot, rule) or self._describe_inert(rule, coverage)
             coverages[rule.name] = coverage
 
         watched = {name: coverage.watched for name, coverage in coverages.items()}
         for rule_name, warning in check_reach(rules, watched, self._devices).items():
             coverages[rule_name].warning = coverages[rule_name].warning or warning
         return coverages
+
+    def _describe_inert(self, rule: AlarmRule, coverage: RuleCoverage) -> str:
+        """Return a warning if the alarms of some children would change no control."""
+        if not (rule.sets or rule.forces) or not rule.watches.registry_keys:
+            return ""
+        inert = [name for name in coverage.watched if not rule.acts_for(name, self._devices[name])]
+        if not inert:
+            return ""
+        reason = Gap.INHERITS.describe(len(inert))
+        return f"{format_rule_setting(rule)} changes no control for some devices: {reason} ({min(inert)})"
 
     def _update_indexes(self, snapshot: InternalSnapshot, rules: Iterable[AlarmRule]) -> None:
         streams = sorted(list_stream_tables(snapshot).difference(BUILTIN_TABLES))[:STREAMS_MAX]

@@ -13,6 +13,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.alarms.audiences import check_audiences
+from edgewater_server.alarms.controls.tables import Source, State, format_value, load_controls
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.control_warnings import check_controls
@@ -59,7 +60,28 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     if lake is not None and (rules.alarms or rules.results):
         with findings.recording_error():
             findings.warnings += _describe_blind_rules(TomlFile.read(file), rules, directory, lake, job_tables)
+    if lake is not None:
+        with findings.recording_error():
+            findings.warnings += _describe_abandoned_targets(TomlFile.read(file), rules, lake)
     return findings
+
+
+def _describe_abandoned_targets(document: TomlFile, rules: AlarmConfig, lake: str) -> list[str]:
+    """Warn of each actuator that an alarm or a person holds, and that these settings no longer control."""
+    with open_commits(lake) as commits:
+        _, targets = load_controls(commits.snapshot())
+
+    invalid = document.tables.get("controls", {}).keys() - rules.controls.keys()
+    warnings = []
+    for target in targets:
+        control = rules.controls.get(target.control)
+        is_active = target.state != State.REMOVED and target.source not in (Source.NONE, Source.DEFAULT)
+        if is_active and target.control not in invalid and not (control and control.matches(target.device)):
+            warnings.append(
+                f"{document.path}: control {target.control} on {target.device} is wanted {format_value(target.wanted)} "
+                "but is no longer in the settings, so its actuator will stay as it is; set it to a safe value first"
+            )
+    return warnings
 
 
 def _check_chat_urls(file: Path, rules: AlarmConfig) -> Findings:

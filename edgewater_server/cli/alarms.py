@@ -121,6 +121,8 @@ def _add_subcommand(
 def _check_rules(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.audiences import check_audiences, list_excluded, list_operators
     from edgewater_server.alarms.definition.config import AlarmConfig
+    from edgewater_server.alarms.definition.control_warnings import check_controls
+    from edgewater_server.alarms.definition.controls import describe_actions
     from edgewater_server.alarms.mapped_words import check_mapped_words
 
     rules = AlarmConfig(arguments.config)
@@ -132,6 +134,10 @@ def _check_rules(arguments: argparse.Namespace) -> int:
     for alarm in rules.alarms.values():
         watches = f", {coverages[alarm.name].text};" if coverages else ","
         print(f"  {alarm.name}: {alarm.condition}{watches} notifies {', '.join(alarm.to) or 'nobody'}")
+        if actions := describe_actions(alarm):
+            print(f"    {actions}")
+    for control in rules.controls.values():
+        print(f"  control {control.name} on {control.device} uses {control.call or control.mqtt}")
     for result in rules.results:
         print(f"  rows of {result.table} go to {result.receiver}")
     if list_excluded(rules):
@@ -139,7 +145,7 @@ def _check_rules(arguments: argparse.Namespace) -> int:
         print(f"  built-in alarms notify {', '.join(operators) or 'nobody'}")
 
     _print_coverage_warnings(coverages)
-    for warning in check_mapped_words(rules, arguments.config).values():
+    for warning in (*check_mapped_words(rules, arguments.config).values(), *check_controls(rules, arguments.config)):
         print(f"warning: {escape_text(warning)}", file=sys.stderr)
     for notice in check_audiences(rules):
         print(f"warning: {escape_text(notice['text'])}", file=sys.stderr)
@@ -230,6 +236,8 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
     if arguments.receiver in rules.calls:
         print(*check_call_receiver(rules.calls[arguments.receiver], rules.call_rules, arguments.dir), sep="\n")
         return 0
+    if arguments.receiver in rules.controls and arguments.receiver not in rules.receivers:
+        raise SettingsError(f"{arguments.receiver} is a control, and was not changed; use `edgewater controls set`")
     if arguments.receiver not in rules.receivers:
         names = ", ".join(rules.receivers | rules.calls) or "none"
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {names}")

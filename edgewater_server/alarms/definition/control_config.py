@@ -192,6 +192,9 @@ def _check_action(rule: TomlTable, key: str, control: Control, watches: Selector
             key,
         )
 
+    if control.has_pattern and "silent" in rule and rule.text("together") != "none":
+        rule.fail(f'the alarm of a whole silent site has no device to set {name} on; add together = "none"', key)
+
     names = watches.names
     if control.has_pattern and names and not any(is_pattern(device) or control.matches(device) for device in names):
         rule.fail(

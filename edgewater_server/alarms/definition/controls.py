@@ -16,7 +16,7 @@ from edgewater_server.gateway.call_rules import LOCAL
 
 from .config_types import AlarmRule, ControlValue, Receiver
 
-__all__ = ["OFF", "ON", "VALUE_FIELD", "Control", "ControlValue", "format_value"]
+__all__ = ["OFF", "ON", "VALUE_FIELD", "Control", "ControlValue", "describe_actions", "format_value"]
 
 ON = "on"
 OFF = "off"
@@ -130,6 +130,13 @@ class Control:
         """Return the MQTT payload or the body of the call. Raise RejectError if the value is invalid."""
         document = self.build_document(value)
         return (document if isinstance(document, str) else json.dumps(document, ensure_ascii=False)).encode()
+
+
+def describe_actions(rule: AlarmRule) -> str:
+    """Return a text such as "sets pump to on", or "" if the rule has no control."""
+    actions = [f"sets {name} to {format_value(value)}" for name, value in rule.sets]
+    actions += [f"forces {name} to {format_value(value)}" for name, value in rule.forces]
+    return ", ".join(actions)
 
 
 def format_value(value: ControlValue) -> str:

@@ -119,6 +119,7 @@ def test_value_must_be_on_off_or_a_number_in_range(tmp_path: Path, value: object
         (SET, "set = { pump = true }", 22, 'use "on" or "off"'),
         (SET, SET + '\nforce = { pump = "off" }', 23, "remove one"),
         (SET, "set = { heating = 20 }", 22, "only on its own device"),
+        (PLANT[PLANT.index('device = "tank"') :], 'silent = "1m"\nforce = { heating = 5 }', 19, 'together = "none"'),
         (SET, "", 16, "has no receiver"),
         ('device = "tank"', "", 22, "with device, site or label"),
     ],
