@@ -67,7 +67,7 @@ class ControlLoop:
         self._timeline = timeline
         self._clock = clock
         self._sender = ControlSender(make_transport, clock, self._verify_ownership)
-        self._reports = ReportReader(directory)
+        self._reports = ReportReader(directory, clock)
         self._targets = TargetSet(self._note_release)
         self._owner = uuid.uuid4().hex.encode()
         self._is_new_owner = False

@@ -22,6 +22,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.reading_values import to_reading_value
 from edgewater.protocol.streams import IMPORTED, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
+from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.controls import OFF, ON, Control, ControlValue
 from edgewater_server.alarms.incremental_reader import stream_query_batches
 from edgewater_server.alarms.thresholds.values import EVENT_TIME_SQL, IS_LIVE_SQL
@@ -73,13 +74,15 @@ class _TablePosition:
 class ReportReader:
     """Reads the reports for the stack in `directory`. It stores nothing."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, clock: Clock) -> None:
+        self._clock = clock
         self._live_devices = LiveDevices(directory)
         self._since_us: dict[_Series, int] = {}
         self._positions: dict[str, _TablePosition] = {}
         self._newest: dict[_Series, _Reading] = {}
         self._accepted: dict[_Series, _Reading] = {}
         self._undecided: dict[_Series, _Reading] = {}
+        """The first reading of each series that may have been a retained message."""
 
     def has_changed(self, snapshot: InternalSnapshot) -> bool:
         """Return True if the lake may have reports that `read()` has not seen."""
@@ -149,9 +152,11 @@ class ReportReader:
             sql = f"""SELECT device, name, max(struct_pack(received_us, measured_us, seq, "row", value))
                 FROM (SELECT device, name, epoch_us(received_at) AS received_us, value, coalesce(seq, 0) AS seq,
                         epoch_us({EVENT_TIME_SQL}) AS measured_us, coalesce("row", 0) AS "row"
-                    FROM {table} r WHERE name IN ? AND device IN ? AND received_at >= ? AND {IS_LIVE_SQL})
+                    FROM {table} r WHERE name IN ? AND device IN ? AND received_at BETWEEN ? AND ?
+                        AND {IS_LIVE_SQL})
                 WHERE received_us - measured_us <= {_LATE_US} AND value IS NOT NULL GROUP BY ALL"""  # noqa: S608 - constants
-            for batch in stream_query_batches([replace(relation, files=new_files)], sql, [names, devices, start]):
+            parameters = [names, devices, start, us_to_datetime(self._get_horizon_us())]
+            for batch in stream_query_batches([replace(relation, files=new_files)], sql, parameters):
                 for device, name, newest in zip(*(column.to_pylist() for column in batch.columns), strict=True):
                     self._note((device, name), _Reading(**newest))
         position.version = snapshot.versions.get(table)
@@ -182,35 +187,42 @@ class ReportReader:
         # A device's time may be beyond the years that Python has.
         for column in ("ts", "received_at"):
             rows = rows.set_column(rows.column_names.index(column), column, rows[column].cast("int64"))
+        horizon_us = self._get_horizon_us()
         for row in rows.to_pylist():
             received_us, measured_us = row["received_at"], row["ts"]
             if received_us is None or row["value"] is None or row.get("function") == IMPORTED:
                 continue
             if row.get("unset_clock") or not _CLOCK_SET_US <= (measured_us or 0) <= received_us + _LATE_US:
                 measured_us = received_us
-            if received_us - measured_us <= _LATE_US:
+            if received_us - measured_us <= _LATE_US and received_us <= horizon_us:
                 reading = _Reading(received_us, measured_us, row.get("seq") or 0, row.get("row") or 0, row["value"])
                 yield (row["device"], row["name"]), reading
+
+    def _get_horizon_us(self) -> int:
+        """A reading that seems to arrive later is from before the clock was set back, and would hide the new ones."""
+        return self._clock.time_us() + _LATE_US
 
     def _note(self, series: _Series, reading: _Reading) -> None:
         newest = self._newest.get(series)
         if series in self._since_us and (newest is None or reading[:-1] > newest[:-1]):
-            self._newest[series] = self._undecided[series] = reading
+            self._newest[series] = reading
+            self._undecided.setdefault(series, reading)
 
     def _decide(self) -> None:
         """Accept the new readings that have come from their devices, and not from a broker's retained messages."""
         self._live_devices.forget()
-        for series, reading in [*self._undecided.items()]:
-            accepted = self._accepted.get(series)
+        for series, first in [*self._undecided.items()]:
+            newest, accepted = self._newest[series], self._accepted.get(series)
             # A repetition changes nothing unless it is the first report since an attempt, so it needs no check.
-            is_repetition = (
-                accepted and accepted.value == reading.value and accepted.received_us > self._since_us[series]
-            )
-            is_live = True if is_repetition else self._live_devices.was_heard(series[0], reading.received_us / 1e6)
-            if is_live is not None:
-                del self._undecided[series]
+            is_repeat = accepted and accepted.value == newest.value and accepted.received_us > self._since_us[series]
+            # The list of devices may never catch up with the newest reading of a device that reports often.
+            is_live = True if is_repeat else self._live_devices.was_heard(series[0], first.received_us / 1e6)
             if is_live:
-                self._accepted[series] = reading
+                self._accepted[series] = newest
+            if is_live or (is_live is False and first is newest):
+                del self._undecided[series]
+            elif is_live is False:
+                self._undecided[series] = newest
 
 
 def convert_reading(control: Control, reading: float | str) -> ControlValue | None:

@@ -29,7 +29,7 @@ class Site:
         self.start = datetime.fromtimestamp(time.time() - age_s, UTC)
         self.lake = open_commits(folder / "lake", create=True)
         self.lake.write({"readings": READINGS.empty_table()})
-        self.reader = ReportReader(folder)
+        self.reader = ReportReader(folder, self.lake.clock)
         self._commits = commits
         self._rows: list[dict[str, Any]] = []
 
@@ -69,6 +69,7 @@ def test_report_is_the_newest_live_and_timely_reading_since_the_attempt(tmp_path
     site.add(0, 102, 30)
     site.add(0, 103, device="plug-2")
     site.add(0, 104, name="other")
+    site.add(0, 5000)  # The clock has been set back since.
     assert (site.read(), site.read(100)) == ("on", None)
 
     site.add(0, 120, 105)
@@ -99,6 +100,18 @@ def test_retained_message_is_no_report(tmp_path: Path, entry: dict[str, Any], ag
     StatusFile(tmp_path / "run", "mapping-devices", is_service=False).write(DevicesStatus(known=1, devices=[device]))
     site.add(1, 1)
     assert site.read() == value
+
+
+def test_device_that_reports_faster_than_it_is_listed_is_heard(tmp_path: Path) -> None:
+    site = Site(tmp_path, age_s=1)
+    StatusFile(tmp_path / "run", "mapping").write(MappingStatus())
+    for arrived_s, value in ((1, None), (3, "on")):
+        device = {"device": "plug-1", "mapping": "plugs", "seen_at": site.start.timestamp() + arrived_s - 2}
+        StatusFile(tmp_path / "run", "mapping-devices", is_service=False).write(
+            DevicesStatus(known=1, devices=[device])
+        )
+        site.add(1, arrived_s)
+        assert site.read() == value
 
 
 @pytest.mark.parametrize(
