@@ -263,12 +263,12 @@ class HostCluster:
         agent = self.devices[name] = NumberedAgent(self.field, name, f"--join {line}", release)
         return agent
 
-    def add_fixed_agent(self, name: str, host: str) -> NumberedAgent:
+    def add_fixed_agent(self, name: str, host: str, *, has_relay: bool = False) -> NumberedAgent:
         """Start an agent that knows only the broker of one host."""
         token = self.first.run(f"edgewater enroll {name}").splitlines()[0]
         self.field.run(f"edgewater agent enroll {shlex.quote(token)} --identity {name}")
         options = f"--identity {name} --mqtt mqtts://{host}.example:8883"
-        agent = self.devices[name] = NumberedAgent(self.field, name, options)
+        agent = self.devices[name] = NumberedAgent(self.field, name, options, has_relay=has_relay)
         return agent
 
     def add_sensor(self, name: str) -> NumberedSensor:

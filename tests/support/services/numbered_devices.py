@@ -31,6 +31,15 @@ def count():
         yield "number", number
     yield "temperature", 95 if (FOLDER / "hot").exists() else 20
 """
+_RELAY = """\
+from pathlib import Path
+
+from edgewater import on_topic
+
+@on_topic("relay/set")
+def relay(message):
+    Path({path!r}).write_text(message.json()["state"])
+"""
 _INTERVAL_S = 0.5
 _ANSWER_TIMEOUT_S = 4.0
 _CONNACK, _PUBACK = b"\x20\x02\x00", b"\x40\x02\x00\x01"
@@ -39,7 +48,9 @@ _CONNACK, _PUBACK = b"\x20\x02\x00", b"\x40\x02\x00\x01"
 class NumberedAgent:
     """An agent on `computer`, which runs the code of `release` if that is given. Each of its numbers must be stored."""
 
-    def __init__(self, computer: Computer, name: str, options: str, release: Path | None = None) -> None:
+    def __init__(
+        self, computer: Computer, name: str, options: str, release: Path | None = None, *, has_relay: bool = False
+    ) -> None:
         self.name = name
         self.folder = computer.logs / name
         self.folder.mkdir()
@@ -47,7 +58,12 @@ class NumberedAgent:
         (self.folder / "count.py").write_text(_FUNCTION.format(folder=str(self.folder)))
 
         folder = shlex.quote(str(self.folder))
-        line = f"edgewater agent run {folder}/count.py --device {name} --dir {folder}/spool --run-dir {folder}/run"
+        files = f"{folder}/count.py"
+        if has_relay:
+            (self.folder / "relay").touch()
+            (self.folder / "relay.py").write_text(_RELAY.format(path=str(self.folder / "relay")))
+            files += f" {folder}/relay.py"
+        line = f"edgewater agent run {files} --device {name} --dir {folder}/spool --run-dir {folder}/run"
         variables = released_environment(release) if release else {}
         self.program = computer.start(name, f"{line} {options}", **variables)
 
@@ -67,6 +83,10 @@ class NumberedAgent:
 
     def set_hot(self, is_hot: bool) -> None:
         self._set_flag("hot", is_hot)
+
+    def read_relay(self) -> str:
+        """Return the state that the function `relay` was last given, or ""."""
+        return (self.folder / "relay").read_text()
 
 
 def _encode_text(text: str) -> bytes:
