@@ -233,6 +233,7 @@ class HostCluster:
         del self.ups[name]
         for node in self._list_own_nodes(name):
             os.kill(self.kafka.pids[node.number], signal.SIGKILL)
+            until(lambda number=node.number: number not in self.kafka.pids, what="the killed node to exit")
         self.note(f"{name} is killed")
 
     def reconnect(self, name: str) -> None:
