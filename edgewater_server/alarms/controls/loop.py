@@ -20,6 +20,7 @@ from edgewater.status.services import ControlProblem
 from edgewater.system.clock import Clock, read_utc
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import DeviceDetails
+from edgewater_server.alarms.saved_state import SavedState
 from edgewater_server.alarms.silence.ingest_status import IngestStatus
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmTracker
@@ -28,7 +29,7 @@ from lake.devices.last_seen import list_seen_devices
 from lake.devices.registry import ALL_DEVICES
 from lake.devices.tombstones import TOMBSTONES_POSITION, Tombstones, decode_tombstones
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from stream_jobs.jobs.state_store import StateEntries, StateStore
+from stream_jobs.jobs.state_store import StateEntries
 
 from .demands import DemandFinder
 from .judging import judge_request
@@ -44,8 +45,6 @@ from .wanted import Demands, TargetKey
 __all__ = ["ControlLoop"]
 
 _STEP = "controls"
-_STOPPED = b"stopped"
-"""Takes the place of the owner's id after a clean stop."""
 _WARNING_S = 3600.0
 _REPORT_LOOKBACK_S = 3600.0
 
@@ -57,13 +56,13 @@ class ControlLoop:
         self,
         directory: Path,
         lake: Commits,
-        store: StateStore,
+        state: SavedState,
         timeline: Timeline,
         clock: Clock,
         make_transport: Callable[[], ControlTransport],
     ) -> None:
         self._lake = lake
-        self._store = store
+        self._state = state
         self._timeline = timeline
         self._clock = clock
         self._sender = ControlSender(make_transport, clock, self._verify_ownership)
@@ -87,9 +86,8 @@ class ControlLoop:
         self._erased: Tombstones = {}
         records = self._targets.load(snapshot)
 
-        last_owner = self._stored.get("owner", self._owner)
-        self._is_new_owner |= last_owner != self._owner
-        self._has_crashed = last_owner not in (self._owner, _STOPPED)
+        self._is_new_owner |= self._stored.get("owner", self._owner) != self._owner
+        self._has_crashed = self._state.follows_crash
 
         mark = str(read_restore_mark(self._lake)).encode()
         self._is_restored = mark != self._stored.get("restored", b"0")
@@ -261,7 +259,7 @@ class ControlLoop:
 
     def _verify_ownership(self) -> None:
         self._lake.catch_up()  # A calm pass succeeds without the lake, and so proves nothing.
-        self._store.check_not_taken()
+        self._state.store.check_not_taken()
 
     def list_problems(self) -> list[ControlProblem]:
         """Return the problems for the status."""
@@ -273,11 +271,6 @@ class ControlLoop:
         self._warnings = {key: warning for key, warning in self._warnings.items() if warning[0] > now_s}
         warnings = [make_notice("/".join(key), text) for key, (_, text) in self._warnings.items()]
         return [*list_notices(self._targets.active.values()), *warnings]
-
-    def note_clean_stop(self) -> None:
-        """Let the next owner keep the confirmations. Call this before the last commit."""
-        if "owner" in self._entries:
-            self._entries["owner"] = _STOPPED
 
     def stop_sending(self) -> None:
         """Drop the attempts that have not started. This needs no lake."""

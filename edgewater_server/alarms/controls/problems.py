@@ -54,7 +54,8 @@ def _find_problem(target: Target, steady_s: float, monotonic_s: float) -> tuple[
     record, control = target.record, target.control
     wanted = format_value(record.wanted)
     is_overdue = bool(record.waiting_since_s) and steady_s - record.waiting_since_s >= UNCONFIRMED_S
-    is_repeat_failing = record.is_settled and monotonic_s - target.round.failing_since_s >= UNCONFIRMED_S
+    is_repeating = record.is_settled and bool(control.repeat_s)
+    is_repeat_failing = is_repeating and monotonic_s - target.round.failing_since_s >= UNCONFIRMED_S
     if is_overdue or is_repeat_failing:
         reason = target.round.failure
         if not reason and control.confirm:

@@ -226,6 +226,18 @@ def test_change_at_the_device_ends_a_persons_value_and_is_not_undone(site):
     assert (site.sent, site.view.wanted, site.view.reported, site.view.state) == (["on"], "off", "on", "changed")
 
 
+def test_report_confirms_after_a_lost_response_and_a_step_back_of_the_clock(site):
+    site.start(PUMP + 'confirm = "closed"\n')
+    site.measure("well", "closed", 0)
+    site.clock.jump(-3600)
+    site.outcome = SendOutcome.UNKNOWN
+    site.ask("on")
+    site.measure("well", "closed", 1)
+    site.run(130)
+
+    assert (site.sent, site.view.state, site.list_problems()) == (["on"], "confirmed", [])
+
+
 def test_edit_that_ends_a_force_pauses_until_auto(site):
     site.start(PUMP + LOW + DRY)
     site.measure("well", "depth", 0)
