@@ -2,7 +2,7 @@
 # [tool.edgewater]
 # config = { oven = 1 }
 # ///
-"""The function that runs on each oven's device. Its sensors are simulated.
+"""The functions that run on each oven's device. Its sensors and its fan are simulated.
 
 Save a change while the demo runs, and all three agents reload this file.
 """
@@ -12,7 +12,7 @@ import random
 import time
 from typing import Any
 
-from edgewater import config, every
+from edgewater import Message, config, every, on_topic
 
 BATCH_S = 4 * 3600
 FAULT_EVERY_S = 1800
@@ -39,6 +39,12 @@ def oven() -> dict[str, Any]:
     if mode != last_sent["mode"]:
         values["mode"] = last_sent["mode"] = mode
     return values
+
+
+@on_topic("fan/set")
+def fan(message: Message) -> dict[str, Any]:
+    """Switch the extractor fan, and report its state. On a real device, this is where you set a relay."""
+    return {"fan": bool(message.json()["running"])}
 
 
 def simulate(number: int, at_s: float) -> dict[str, Any]:

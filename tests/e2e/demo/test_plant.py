@@ -100,6 +100,11 @@ def test_plant_shows_a_fleet_history_jobs_an_alarm_and_a_dashboard_and_keeps_edi
         energy = "FROM energy GROUP BY ALL HAVING sum(kwh) BETWEEN 150 AND 250"
         until(lambda: list_devices(folder, energy) == OVENS, what="the energy")
         check_meters_and_modes(folder)
+        fans = "FROM latest WHERE name = 'fan' AND value = 1"
+        until(lambda: list_devices(folder, fans) == ["oven-3"], what="the fan of the hot oven")
+        switched = run(edgewater("controls", "set", "fan", "oven-1", "on", "--dir", folder / "edgewater-data"))
+        assert switched.returncode == 0, switched.stderr
+        until(lambda: list_devices(folder, fans) == ["oven-1", "oven-3"], what="the fan that was set by hand")
         status = run(edgewater("status", "--dir", folder / "edgewater-data")).stdout
         headings = re.findall(r"^(DEVICE|FUNCTION|JOB|alarms:|PROCESS) ", status, re.MULTILINE)
         assert headings == ["DEVICE", "FUNCTION", "JOB", "alarms:", "PROCESS"], status
