@@ -32,7 +32,8 @@ Every request that changes something is a POST below /api/do/:
     POST /api/do/plan/ID        preview it again with {"device": ..., "options": {...}}
     POST /api/do/import/ID      import it with the options of the last preview
 
-`devices/routes.py` and `dashboards/routes.py` list further routes. `access/routes.py` says who may use each one.
+`controls_api.py`, `devices/routes.py` and `dashboards/routes.py` list further routes.
+`access/routes.py` says who may use each one.
 
 Errors are returned as `{"error": ...}`, with the same messages as on the command line. Modules that need the lake's
 libraries are imported on first use, because those take 100 MB of memory.
@@ -76,6 +77,7 @@ from .access.middleware import LimitedViewerMiddleware, conceal_error, may_revea
 from .access.overview import build_limited_overview
 from .access.routes import LIMITED_PAGES
 from .access.visible_devices import VisibleDevices
+from .controls_api import ControlsApi
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .devices.routes import DeviceHandler, DeviceRequest, DeviceRoutes, UnknownDeviceError
@@ -127,6 +129,7 @@ class ConsoleApp:
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
                 for action in ("confirm", "mute", "close", "register")
             ),
+            *ControlsApi(watch.directory, self.get_snapshot, self._get_commits, self._choose_timezone).routes,
             Route("/api/calls", self._get_calls),
             Route("/api/deployments", self._get_deployments),
             Route("/api/deployment", self._get_deployment),
@@ -175,6 +178,11 @@ class ConsoleApp:
                 self._commits = open_stack_lake(self._poller.directory)
                 self._lake = Lake(self._commits)
             return self._lake
+
+    def _get_commits(self) -> Commits:
+        self._get_lake()
+        assert self._commits is not None, "the lake has been opened"
+        return self._commits
 
     def _get_local_snapshot(self) -> InternalSnapshot:
         """Return the latest snapshot, whose queries and calendar days are in the configured zone."""
@@ -314,8 +322,7 @@ class ConsoleApp:
         jobs = [] if document is None else list_jobs(document)
         snapshot = self.get_snapshot()
         now_us = int(datetime.now(UTC).timestamp() * 1e6)
-        assert self._commits is not None, "the snapshot has opened the lake"
-        clock = self._commits.coordinator.assess_clock(now_us)
+        clock = self._get_commits().coordinator.assess_clock(now_us)
         tables = [
             table.to_json(now_us) | {"is_paused": is_pause(table.status.problem)}
             for table in describe_tables(snapshot, clock)

@@ -1,7 +1,7 @@
 """Log who signs in to the console, and who changes what.
 
-Guarantees: every request that needs an editor is logged, unless it is listed here as changing nothing. A line never has
-a password, a session token or the content of an upload.
+Guarantees: every request that needs an editor or uses a control is logged, unless it is listed here as changing nothing.
+A line never has a password, a session token or the content of an upload.
 
 Limits: within WINDOW_S, a program's sign-in is logged once, and a refusal the 1st, 2nd, 4th, 8th ... time. Refusals
 beyond REFUSALS_MAX different ones are counted together. A change is logged when it ends, so a kill can lose its line.
@@ -26,7 +26,11 @@ _BODY_BYTES_MAX = 1_000_000
 _VALUE_CHARACTERS_MAX = 2000
 _READ_ONLY_PATHS = {"/api/dashboard-preview"}
 _UPLOAD_PREFIX = "/api/do/file/"
-_LOGGED_FIELDS = ("alarm", "device", "values", "deployment", "id", "revision", "name", "bytes", "options", "overlap")
+_REFUSAL_STATUSES = (400, 403, 404, 429)
+_LOGGED_FIELDS = (
+    *("alarm", "control", "device", "value", "values", "deployment", "id", "revision"),
+    *("name", "bytes", "options", "overlap", "verdict"),
+)
 """Only these fields of a request are logged, so that a new route cannot put a secret into the log by accident."""
 
 log = logging.getLogger("edgewater.console.audit")
@@ -74,7 +78,7 @@ class AuditLog:
             self._refusals.clear()
 
     async def serve_change(self, app: App, scope: Message, receive: Receive, send: Send, address: str) -> None:
-        """Pass an editor's request to `app`, and log it with its outcome."""
+        """Pass a request for a change to `app`, and log it with its outcome."""
         path = scope["path"]
         if path in _READ_ONLY_PATHS:
             await app(scope, receive, send)
@@ -82,6 +86,7 @@ class AuditLog:
 
         request, response = bytearray(), bytearray()
         outcome = "was interrupted"
+        is_refused = False
 
         async def receive_and_keep() -> Message:
             message = await receive()
@@ -90,9 +95,10 @@ class AuditLog:
             return message
 
         async def keep_and_send(message: Message) -> None:
-            nonlocal outcome
+            nonlocal outcome, is_refused
             if status := message.get("status"):
                 outcome = "succeeded" if status < 300 else f"failed with status {status}"
+                is_refused = status in _REFUSAL_STATUSES
             _keep_body(response, message)
             await send(message)
 
@@ -100,7 +106,10 @@ class AuditLog:
             await app(scope, receive_and_keep, keep_and_send)
         finally:
             change = " ".join([scope["method"], _shorten(path), *_describe_fields(request, response)])
-            log.info("%s at %s: %s %s", scope["user"], address, change, outcome)
+            if is_refused and not scope["is_editor"]:  # Any viewer could otherwise flush the log.
+                self.record_refusal(f"{scope['user']} at {address}: {change} {outcome}")
+            else:
+                log.info("%s at %s: %s %s", scope["user"], address, change, outcome)
 
 
 def _keep_body(body: bytearray, message: Message) -> None:

@@ -6,8 +6,9 @@
 
 A console that never had users serves only this machine and allows everything, except to requests that a local proxy has
 forwarded. Otherwise a viewer (stored as `look`) may read and run queries, and everything else needs an editor
-(`change`). Clients of /metrics, /grafana/ and /api/arrow may use HTTP basic authentication. Their password is verified
-once, and then they have a session like a browser. Sign-ins and changes go to the log of `audit.py`.
+(`change`), except that a control may name viewers as its users. Clients of /metrics, /grafana/ and /api/arrow may use
+HTTP basic authentication. Their password is verified once, and then they have a session like a browser. Sign-ins and
+changes go to the log of `audit.py`.
 
 A limited viewer may use only the routes that `access/routes.py` lists for them, however they have signed in. The app
 finds their selector in `scope["limit"]`, which is None for other users.
@@ -140,22 +141,23 @@ class Authenticator:
         session = self._get_session(token)
         user = scope["user"] = session.name if session else "somebody at the console"
         scope["limit"] = account.limit
+        scope["is_editor"] = account.role == "change"
         address = self.proxy.find_client(scope)
         if session and _has_basic_auth(scope):
             self._audit.record_sign_in(user, address, "program")
 
         method, path = scope["method"], scope["path"]
         audience = get_audience(method, path)
-        is_change = audience is Audience.EDITOR
+        needs_editor = audience is Audience.EDITOR
         if account.limit is not None and audience > Audience.LIMITED:
             self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a limited viewer")
             await _refuse_limited_viewer(scope, send)
-        elif is_change and account.role != "change":
+        elif needs_editor and not scope["is_editor"]:
             self._audit.record_refusal(f"{user} at {address}: {method} {path} was refused to a viewer")
             await _send_error(scope, send, 403, "viewers cannot make changes; ask an editor")
         elif path == "/api/me":
             await send_json(send, 200, _describe_user(session, account))
-        elif is_change:
+        elif needs_editor or (method == "POST" and path.startswith("/api/do/")):
             await self._audit.serve_change(app, scope, receive, self._wrap_send(token, send), address)
         else:
             await app(scope, receive, self._wrap_send(token, send))

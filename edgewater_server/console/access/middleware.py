@@ -3,7 +3,8 @@
 `scope["visible"]` is None for a user without a limit. Otherwise it is a frozenset of device ids, which may be empty.
 
 Limits: each limited viewer has at most PENDING_MAX unfinished requests, of which RUNNING_MAX run at once. A download
-runs until its last byte is sent. An event stream never finishes, so it has a separate limit of STREAMS_MAX.
+runs until its last byte is sent. An event stream never finishes, so it has a separate limit of STREAMS_MAX. Controls
+must not wait behind queries, so each of their routes has a separate limit of CONTROL_REQUESTS_MAX.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ __all__ = ["LimitedViewerMiddleware", "conceal_error", "may_reveal"]
 RUNNING_MAX = 4
 PENDING_MAX = 64
 STREAMS_MAX = 8
+CONTROL_REQUESTS_MAX = 32
+_CONTROL_PATHS = ("/api/controls", "/api/do/control")
 
 log = logging.getLogger("edgewater.console")
 
@@ -46,7 +49,8 @@ class LimitedViewerMiddleware:
         self._visible = visible
         # While the lake is slow, these must not take the threads that verify passwords.
         self._threads = ThreadPoolExecutor(2 * RUNNING_MAX, "visible-devices")
-        self._queues: dict[tuple[str, bool], _RequestQueue] = {}
+        self._control_threads = {path: ThreadPoolExecutor(RUNNING_MAX, "visible-controls") for path in _CONTROL_PATHS}
+        self._queues: dict[tuple[str, str], _RequestQueue] = {}
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Handle one ASGI request."""
@@ -59,9 +63,8 @@ class LimitedViewerMiddleware:
             await self._serve_in_turn(scope, receive, send)
 
     async def _serve_in_turn(self, scope: Message, receive: Receive, send: Send) -> None:
-        is_stream = scope["path"] == "/api/live"
-        running_max, pending_max = (STREAMS_MAX, STREAMS_MAX) if is_stream else (RUNNING_MAX, PENDING_MAX)
-        key = (scope["user"], is_stream)
+        lane, running_max, pending_max = _choose_lane(scope["path"])
+        key = (scope["user"], lane)
         queue = self._queues.setdefault(key, _RequestQueue(asyncio.Semaphore(running_max)))
         if queue.pending >= pending_max:
             message = f"this account has {queue.pending} unfinished requests; close some pages, or try again later"
@@ -78,12 +81,22 @@ class LimitedViewerMiddleware:
                 del self._queues[key]
 
     async def _serve(self, scope: Message, receive: Receive, send: Send) -> None:
+        threads = self._control_threads.get(scope["path"], self._threads)
         try:
-            scope["visible"] = await asyncio.wrap_future(self._threads.submit(self._visible.select, scope["limit"]))
+            scope["visible"] = await asyncio.wrap_future(threads.submit(self._visible.select, scope["limit"]))
         except EdgewaterError as error:
             await send_json(send, 503, {"error": conceal_error(error)})
         else:
             await self._app(scope, receive, send)
+
+
+def _choose_lane(path: str) -> tuple[str, int, int]:
+    """Return the name of a request's queue, and how many of its requests may be running and unfinished."""
+    if path == "/api/live":
+        return path, STREAMS_MAX, STREAMS_MAX
+    if path in _CONTROL_PATHS:
+        return path, CONTROL_REQUESTS_MAX, CONTROL_REQUESTS_MAX
+    return "queries", RUNNING_MAX, PENDING_MAX
 
 
 def may_reveal(error: Exception) -> bool:

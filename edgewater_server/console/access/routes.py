@@ -46,6 +46,8 @@ ROUTES = {
     "GET /api/columns": Audience.LIMITED,
     "GET /api/kinds": Audience.LIMITED,
     "GET /api/alarms": Audience.LIMITED,
+    "GET /api/controls": Audience.LIMITED,
+    "POST /api/do/control": Audience.LIMITED,  # Its handler checks the control's `users`.
     "GET /ask.html": Audience.VIEWER,
     "GET /deployments.html": Audience.VIEWER,
     "GET /jobs.html": Audience.VIEWER,
@@ -58,6 +60,7 @@ ROUTES = {
     "GET /api/selection": Audience.LIMITED,
     "GET /api/download": Audience.LIMITED,
     "GET /api/dashboard-export": Audience.VIEWER,
+    "GET /api/control-names": Audience.VIEWER,
     "GET /api/job-columns": Audience.VIEWER,
     "GET /api/job-names": Audience.VIEWER,
     "GET /api/tracebacks": Audience.VIEWER,

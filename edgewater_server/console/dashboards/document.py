@@ -14,6 +14,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from .selection import Selection
 
 __all__ = [
+    "CONTROLS_MAX",
     "LINES_MAX",
     "NAME_CHARACTERS_MAX",
     "PANELS_MAX",
@@ -21,6 +22,7 @@ __all__ = [
     "AlarmsPanel",
     "CalendarRange",
     "ChartPanel",
+    "ControlsPanel",
     "Dashboard",
     "GaugePanel",
     "Panel",
@@ -35,9 +37,10 @@ __all__ = [
     "runs_user_sql",
 ]
 
-VERSION = 7
+VERSION = 8
 PANELS_MAX = 24
 LINES_MAX = 12
+CONTROLS_MAX = 48
 NAME_CHARACTERS_MAX = 500
 
 CalendarRange = Literal["today", "yesterday", "this_month", "last_month"]
@@ -116,13 +119,19 @@ class AlarmsPanel(_Panel, frozen=True, tag="alarms"):
     """The open alarms of the selected devices."""
 
 
-Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel
+class ControlsPanel(_Panel, frozen=True, tag="controls"):
+    """The named controls of the selected devices, or all of them. The project's settings say who may use them."""
+
+    controls: Annotated[tuple[_Reading, ...], Meta(max_length=CONTROLS_MAX)] = ()
+
+
+Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel | ControlsPanel
 
 
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3, 4, 5, 6, 7]
+    version: Literal[1, 2, 3, 4, 5, 6, 7, 8]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     range: CalendarRange | UnsetType = UNSET
@@ -215,6 +224,8 @@ def _normalize_panel(index: int, panel: Panel) -> Panel:
 
 
 def _get_version(dashboard: Dashboard) -> int:
+    if any(isinstance(panel, ControlsPanel) for panel in dashboard.panels):
+        return 8
     if any(map(get_row_name, dashboard.panels)):
         return 7
     if dashboard.range or any(map(get_stream, dashboard.panels)):

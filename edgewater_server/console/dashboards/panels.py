@@ -45,11 +45,13 @@ from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import list_parameters
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
+from .control_panel import read_controls_panel
 from .current_values import LIMITS, CurrentValues, query_open_alarms
 from .document import (
     LINES_MAX,
     AlarmsPanel,
     ChartPanel,
+    ControlsPanel,
     Dashboard,
     Panel,
     SqlPanel,
@@ -186,6 +188,8 @@ class _PanelReader:
                     return self._read_sql(panel)
                 case AlarmsPanel():
                     return self._read_alarms(panel)
+                case ControlsPanel():
+                    return read_controls_panel(self._snapshot, self._fleet, self._get_selector(panel), panel)
         except EdgewaterError as error:
             return {"error": self._describe_error(error)}
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError
 
-from .document import ChartPanel, Dashboard, Panel, SqlPanel, ValuePanel, decode_dashboard
+from .document import ChartPanel, ControlsPanel, Dashboard, Panel, SqlPanel, ValuePanel, decode_dashboard
 
 if TYPE_CHECKING:
     from .fleet import Fleet
@@ -42,11 +42,13 @@ def _is_shown(panel: Panel, fleet: Fleet) -> bool:
 
 
 def hide_selectors(dashboard: Dashboard) -> Dashboard:
-    """Return a reduced dashboard as it is sent to the viewer, without selectors and the names of tables and rows."""
+    """Return a reduced dashboard as the viewer gets it, without selectors and the names of tables, rows and controls."""
     return replace(dashboard, panels=tuple(map(_hide_selector, dashboard.panels)))
 
 
 def _hide_selector(panel: Panel) -> Panel:
     if isinstance(panel, ChartPanel | ValuePanel):
         return replace(panel, device="", devices=UNSET, stream=UNSET, name=UNSET)
+    if isinstance(panel, ControlsPanel):
+        return replace(panel, devices=UNSET, controls=())
     return replace(panel, devices=UNSET)

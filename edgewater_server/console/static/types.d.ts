@@ -288,7 +288,7 @@ declare namespace Api {
 
   // Dashboards
 
-  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms";
+  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms" | "controls";
   type SqlView = "table" | "chart" | "bars" | "number";
   interface Panel {
     kind: PanelKind;
@@ -307,6 +307,7 @@ declare namespace Api {
     max?: number | null;
     sql?: string;
     show?: SqlView;
+    controls?: string[];
   }
   interface JobTable {
     stream: string;
@@ -410,7 +411,36 @@ declare namespace Api {
     note: string;
     more: number;
   }
-  type PanelResult = ChartResult | ValuesResult | SqlResult | AlarmsResult | { error: string; refresh_s: number };
+  interface ControlTarget {
+    control: string;
+    device: string;
+    label?: string;
+  }
+  interface Control extends ControlTarget {
+    /** A switch has none. */
+    range: [number, number] | null;
+    revision: number;
+    may_use: boolean;
+    /** A person's value, or "auto". */
+    chosen: string | number | null;
+    text: string;
+    needs_attention: boolean;
+  }
+  interface Controls {
+    controls: Control[];
+    is_operated: boolean;
+    served_at: number;
+  }
+  interface ControlVerdict {
+    verdict: "accepted" | "pending";
+  }
+  interface ControlsResult extends Computed {
+    targets: ControlTarget[];
+    note: string;
+    more: number;
+  }
+  type PanelResult =
+    ChartResult | ValuesResult | SqlResult | AlarmsResult | ControlsResult | { error: string; refresh_s: number };
   interface DashboardData extends StoredDashboard, Computed {
     device: string;
     site: string;

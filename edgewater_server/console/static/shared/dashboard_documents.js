@@ -28,6 +28,9 @@ export function getPanelTitle({ title, kind, readings, reading, name }) {
   if (kind === "total") {
     return title || `${subject} in this time range`;
   }
+  if (kind === "controls") {
+    return title || "Controls";
+  }
   return title || subject || (kind === "sql" ? "Query" : "Open alarms");
 }
 
@@ -35,7 +38,8 @@ export function getPanelTitle({ title, kind, readings, reading, name }) {
  * Return, as JSON, the part of a panel that decides its data. Moving, resizing or renaming a panel does not change it.
  * @param {Api.Panel} panel
  */
-export function getDataKey({ kind, readings, reading, stream, name, adds_up: addsUp, device, devices, sql, every }) {
-  const source = { readings, reading, stream, name, adds_up: addsUp };
+export function getDataKey(panel) {
+  const { kind, readings, reading, stream, name, adds_up: addsUp, device, devices, sql, every, controls } = panel;
+  const source = { readings, reading, stream, name, adds_up: addsUp, controls };
   return JSON.stringify({ kind, ...source, device: device || undefined, devices, sql, every });
 }

@@ -39,7 +39,7 @@ def test_every_script_and_style_belongs_to_a_page(client):
     while unread:
         path = unread.pop()
         text = (STATIC / path).read_text("utf-8")
-        targets = re.findall(r'(?:\(import\(|new URL\(| from )"(\.[^"]+\.(?:js|css))"', text)
+        targets = re.findall(r'(?:[( ]import\(|new URL\(| from )"(\.[^"]+\.(?:js|css))"', text)
         imported = {posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) for target in targets}
         unread += imported - used
         used |= imported

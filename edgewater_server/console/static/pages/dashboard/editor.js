@@ -7,6 +7,7 @@ import { nameCopy, PANELS_MAX } from "../../shared/dashboard_editing.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
+import { loadStyles } from "../../shared/styles.js";
 import { safeText } from "../../shared/text.js";
 import { ArrangeBar, EditablePanel } from "./arranging.js";
 import { useView, ViewControls } from "./controls.js";
@@ -20,16 +21,6 @@ import { SharingChoice } from "./sharing_choice.js";
 /** @typedef {{ id?: string, revision?: number, dashboard: Api.Dashboard }} Original A new dashboard has no id. */
 /** @typedef {{ key: symbol, panel: Api.Panel }} Item The key stays while a panel is moved and resized. */
 /** @typedef {{ item?: Item }} Form Without an item, the form adds a panel. */
-
-/** @param {URL} url */
-function loadStyles(url) {
-  return new Promise((resolve, reject) => {
-    const link = Object.assign(document.createElement("link"), { rel: "stylesheet", href: url.href });
-    link.addEventListener("load", resolve);
-    link.addEventListener("error", () => reject(new Error(`Failed to fetch the styles: ${url}`)));
-    document.head.append(link);
-  });
-}
 
 // The import of this module waits for its styles, and fails without them.
 await loadStyles(new URL("../../styles/dashboard_editor.css", import.meta.url));

@@ -8,6 +8,7 @@ import { getJobDelays } from "./freshness.js";
 import { AlarmsPanel } from "./panels/alarms.js";
 import { Body } from "./panels/body.js";
 import { ChartPanel } from "./panels/chart.js";
+import { ControlsPanel } from "./panels/controls.js";
 import { GaugePanel } from "./panels/gauge.js";
 import { SqlPanel } from "./panels/sql.js";
 import { StatePanel } from "./panels/state.js";
@@ -22,6 +23,7 @@ const CONTENTS = {
   total: TotalPanel,
   sql: SqlPanel,
   alarms: AlarmsPanel,
+  controls: ControlsPanel,
 };
 const NARROW_WIDTH_MAX = 3;
 

@@ -3,6 +3,7 @@
 import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
 import { getDefaultSize, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { html, useState } from "../../shared/preact.js";
+import { ControlFields } from "./control_fields.js";
 import { DevicePicker } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { Panel } from "./panel.js";
@@ -21,7 +22,9 @@ const KINDS = Object.entries({
   total: "Total",
   sql: "SQL",
   alarms: "Alarms",
+  controls: "Controls",
 });
+const KINDS_WITHOUT_READINGS = ["sql", "alarms", "controls"];
 const READINGS_MAX = 12;
 const FOLLOW_SELECTION = "Follow the dashboard’s selection";
 const MINUTES = "FROM readings_1m\nWHERE minute >= $from AND minute < $to\n  AND device IN $devices";
@@ -52,9 +55,25 @@ function toFields(panel) {
     max = null,
     sql = EXAMPLES.table,
     show = "table",
+    controls = [],
   } = panel ?? {};
   const readings = panel?.readings ?? (reading ? [reading] : []);
-  return { kind, title, device, devices, readings, stream, name, adds_up: addsUp, every, min, max, sql, show };
+  return {
+    kind,
+    title,
+    device,
+    devices,
+    readings,
+    stream,
+    name,
+    adds_up: addsUp,
+    every,
+    min,
+    max,
+    sql,
+    show,
+    controls,
+  };
 }
 
 /**
@@ -79,6 +98,7 @@ function toPanel(fields, original) {
     total: { ...value, adds_up: addsUp },
     sql: { sql, show },
     alarms: {},
+    controls: { controls: fields.controls },
   };
   // Only panels of readings have the key `device`.
   const selector = "device" in own[kind] ? devices : devices || quoteWord(device);
@@ -104,7 +124,7 @@ function findProblem({ kind, readings, stream, adds_up: addsUp, min, max, sql })
   if (kind === "state" && stream) {
     return "A state cannot show a job’s column. Choose Value, or a reading.";
   }
-  if (kind !== "alarms" && !readings.length) {
+  if (!KINDS_WITHOUT_READINGS.includes(kind) && !readings.length) {
     return stream ? "Choose a column." : "Choose a reading.";
   }
   if (kind === "total" && stream && !addsUp) {
@@ -221,14 +241,15 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
           ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
           ${kind === "total" && html`<p class="soft">Shows ${totalMeaning} in the time range.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
-          ${kind !== "alarms" && kind !== "sql" && html`<${ReadingFields} fields=${fields} change=${change} />`}
+          ${kind === "controls" && html`<${ControlFields} fields=${fields} change=${change} />`}
+          ${!KINDS_WITHOUT_READINGS.includes(kind) && html`<${ReadingFields} fields=${fields} change=${change} />`}
           ${kind === "gauge" && html`<${ScaleFields} fields=${fields} change=${change} />`}
           <label class="field">
             <span>Title</span>
             <input maxlength="100" value=${fields.title} onInput=${handleValue((title) => change({ title }))} />
           </label>
         </div>
-        <div class="preview">${preview}</div>
+        <div class="preview" inert=${kind === "controls"}>${preview}</div>
         <div class="bar">
           <p class="bad" role="alert">${wasSubmitted && findProblem(fields)}</p>
           <${Button} class="end" onClick=${onClose}>Cancel<//>

@@ -1,9 +1,10 @@
-// The page of one device: its status, readings, alarms, deployments, functions and registry entry.
+// The page of one device: its status, controls, readings, alarms, deployments, functions and registry entry.
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
 import { ErrorNotice, Warnings } from "../../shared/controls.js";
 import { usePageTitle, useRequest } from "../../shared/hooks.js";
+import { LazyActuators } from "../../shared/lazy_actuators.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html } from "../../shared/preact.js";
@@ -20,6 +21,7 @@ import { Tracebacks } from "./tracebacks.js";
 /** @import { Column } from "../../shared/table.js" */
 
 const REFRESH_S = 10;
+const CONTROLS_REFRESH_S = 60;
 const id = new URLSearchParams(location.search).get("id") ?? "";
 /** The gateway that reports this device, if it is a child such as gw1~meter-7. */
 const gateway = id.includes("~") ? id.split("~")[0] : "";
@@ -142,14 +144,26 @@ function Deployments({ data, error }) {
   return content && html`<section id="revisions"><h2>Deployments</h2>${content}</section>`;
 }
 
+/** @param {{ targets: Api.ControlTarget[] }} props */
+function Controls({ targets }) {
+  return (
+    targets.length > 0 &&
+    html`<section id="controls"><h2>Controls</h2><${LazyActuators} targets=${targets} /></section>`
+  );
+}
+
 /**
- * A device whose first deployment failed may never have sent data.
- * @param {{ reason: string, deployments?: Api.DeviceDeployments | null }} props
+ * A plug, or a device whose first deployment failed, may never have sent data.
+ * @param {{ reason: string, deployments?: Api.DeviceDeployments | null, targets: Api.ControlTarget[] }} props
  */
-function UnknownDevice({ reason, deployments }) {
+function UnknownDevice({ reason, deployments, targets }) {
   const isDeployedTo = deployments?.accepts || Boolean(deployments?.deployments.length);
   return html`
-    <div class="top"><h1>${isDeployedTo ? safeText(id) : "No such device"}</h1><p>${safeText(reason)}</p></div>
+    <div class="top">
+      <h1>${isDeployedTo || targets.length ? safeText(id) : "No such device"}</h1>
+      <p>${targets.length ? soft("This device has sent no data.") : safeText(reason)}</p>
+    </div>
+    <${Controls} targets=${targets} />
     ${isDeployedTo && html`<${Deployments} data=${deployments} />`}
     <p><a class="button" href="devices.html">Show all devices</a></p>
   `;
@@ -162,11 +176,15 @@ function DevicePage() {
   const loadDeployments = () => get("device-deployments", { id });
   const { data: device, error, reload } = useRequest(loadDevice, [], { refreshS: REFRESH_S });
   const deployments = useRequest(isLimited ? null : loadDeployments, [], { refreshS: REFRESH_S });
+  /** @type {() => Promise<Api.Controls>} */
+  const loadControls = () => get("controls", { device: id });
+  const controls = useRequest(loadControls, [], { refreshS: CONTROLS_REFRESH_S });
+  const targets = controls.data?.controls ?? [];
   const name = device?.register?.name || id || "(no name)";
   usePageTitle(name);
 
   if (error?.status === 404) {
-    return html`<${UnknownDevice} reason=${error.message} deployments=${deployments.data} />`;
+    return html`<${UnknownDevice} reason=${error.message} deployments=${deployments.data} targets=${targets} />`;
   }
   const operatorSections = html`
     <${Deployments} ...${deployments} />
@@ -186,6 +204,8 @@ function DevicePage() {
       ${device && html`<${StatusLine} device=${device} />`}
     </div>
     <${ErrorNotice} error=${error} reload=${reload} />
+    <${Controls} targets=${targets} />
+    ${device && html`<${ErrorNotice} ...${controls} />`}
     ${device && sections}
   `;
 }

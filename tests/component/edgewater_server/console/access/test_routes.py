@@ -63,6 +63,7 @@ QUERIES = {
     "/api/columns": BY_DEVICE,
     "/api/kinds": BY_DEVICE,
     "/api/alarms": BY_DEVICE,
+    "/api/controls": BY_DEVICE,
     "/api/current-values": [""],
     "/api/selection": ["devices=all", "devices=zebra-1", "devices=label.kind=pump", "devices=x=y"],
     "/api/dashboards": [""],
@@ -71,6 +72,8 @@ QUERIES = {
     "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx", *RESULT_FILES],
 }
 """The queries to send to each route that limited viewers may use. The first must succeed."""
+CONTROL_PATH = "/api/do/control"
+"""The only change that they may make. `test_controls_api.py` tests it."""
 
 
 class StreamScript(asyncio.Event):
@@ -194,12 +197,13 @@ def test_every_route_is_classified_and_every_open_one_has_queries(server: Server
     assert served | {"GET /api/me"} == set(ROUTES), "classify each route in console/access/routes.py"
 
     allowed = {route for route, audience in ROUTES.items() if audience <= Audience.LIMITED}
-    assert allowed == {f"GET {path}" for path in QUERIES}
+    assert allowed == {f"POST {CONTROL_PATH}", *(f"GET {path}" for path in QUERIES)}
 
 
 def test_all_other_routes_are_refused_with_a_cookie_and_with_basic_authentication(server: Server) -> None:
     for path in [*(route.path for route in server.console.routes), "/api/unclassified", "/api/devices/"]:
-        for method in ["POST"] if path in QUERIES else ["GET", "HEAD", "POST"]:
+        methods = ["GET", "HEAD"] if path == CONTROL_PATH else ["GET", "HEAD", "POST"]
+        for method in ["POST"] if path in QUERIES else methods:
             response = server.send("oak", method, path, json={"sql": "FROM readings"})
             assert response.status_code == (303 if method == "GET" and path.endswith(".html") else 403), path
             assert not find_marks(response.text)

@@ -1,0 +1,190 @@
+"""The routes of the project's controls.
+
+    GET  /api/controls       the controls of the devices ?device=, which may be repeated, and the server's time
+    GET  /api/control-names  the names of all controls
+    POST /api/do/control     {"id", "control", "device", "value", "revision", "shown_at"}; the last two are `revision`
+                             and `served_at` of the state that the user saw
+
+The POST answers with the alarm service's `verdict`: 200 if it accepts the request, 409 if it refuses it, and 202 if it
+has not decided in time. It answers 403 to a viewer who is not among the control's `users`, and 404 for an unknown
+target or a device that a limited viewer does not see.
+
+Guarantees: reading, writing and waiting for verdicts each have their own threads, so Off waits neither behind queries
+nor behind other requests' verdicts. The modules that need the lake's libraries are imported on first use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from zoneinfo import ZoneInfo
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.decoding_types import prepare_type
+from edgewater.status.services import AlarmsStatus
+from edgewater_server.status.reader import observe_services, open_stack_lake
+
+if TYPE_CHECKING:
+    from edgewater_server.alarms.controls.tables import ControlRequest
+    from edgewater_server.alarms.controls.views import ControlView
+    from lake.commits import Commits
+    from lake.snapshots.internal_snapshot import InternalSnapshot
+
+__all__ = ["ControlsApi"]
+
+THREADS_MAX = 4
+_BODY_BYTES_MAX = 4096
+_WAIT_STEP_S = 0.5
+"""A thread waits only this long at a time, so that it holds up neither other verdicts nor the console's shutdown."""
+
+T = TypeVar("T")
+
+
+class _Tap(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    control: str
+    device: str
+    value: str | float
+    revision: int
+    shown_at: Annotated[float, msgspec.Meta(ge=0, le=1e11)]
+
+
+class ControlsApi:
+    """Serves `routes`. `get_commits` returns the console's open lake, which is only read."""
+
+    def __init__(
+        self,
+        directory: Path,
+        get_snapshot: Callable[[], InternalSnapshot],
+        get_commits: Callable[[], Commits],
+        choose_timezone: Callable[[Request], str],
+    ) -> None:
+        self._directory = directory
+        self._get_snapshot = get_snapshot
+        self._get_commits = get_commits
+        self._choose_timezone = choose_timezone
+        self._cached: tuple[int | None, list[ControlView]] = None, []
+        self._threads = {lane: ThreadPoolExecutor(THREADS_MAX, f"controls-{lane}") for lane in ("read", "write", "wait")}
+        self.routes = [
+            Route("/api/controls", self._get_controls),
+            Route("/api/control-names", self._get_names),
+            Route("/api/do/control", self._post_request, methods=["POST"]),
+        ]
+
+    def _run_in_lane(self, lane: str, work: Callable[..., T], *arguments: object) -> Awaitable[T]:
+        return asyncio.wrap_future(self._threads[lane].submit(work, *arguments))
+
+    def _list_views(self, request: Request) -> list[ControlView]:
+        """Return the targets that the user sees. They are queried once for each commit."""
+        snapshot = self._get_snapshot()
+        from edgewater_server.alarms.controls.views import list_controls
+
+        transaction, views = self._cached
+        if transaction != snapshot.transaction:
+            views = list_controls(snapshot)
+            self._cached = snapshot.transaction, views
+
+        visible = request.scope["visible"]
+        return [view for view in views if visible is None or view.device in visible]
+
+    async def _get_names(self, request: Request) -> Response:
+        views = await self._run_in_lane("read", self._list_views, request)
+        return JSONResponse({"names": sorted({view.control for view in views})})
+
+    async def _get_controls(self, request: Request) -> Response:
+        return JSONResponse(await self._run_in_lane("read", self._describe_controls, request))
+
+    def _describe_controls(self, request: Request) -> dict[str, Any]:
+        now = datetime.now(UTC)  # It is taken first, so that a slow answer counts as old.
+        devices = set(request.query_params.getlist("device"))
+        zone = ZoneInfo(self._choose_timezone(request))
+        views = [view for view in self._list_views(request) if view.device in devices]
+        return {
+            "controls": [_describe_view(request, view, now, zone) for view in views],
+            "is_operated": not views or bool(observe_services(self._directory).select_alive(AlarmsStatus)),
+            "served_at": now.timestamp(),
+        }
+
+    async def _post_request(self, request: Request) -> Response:
+        tap = await _read_tap(request)
+        views = await self._run_in_lane("write", self._list_views, request)
+        view = next((view for view in views if (view.control, view.device) == (tap.control, tap.device)), None)
+        if view is None:
+            return JSONResponse({"error": f"{quote_value(tap.device)} has no control {quote_value(tap.control)}"}, 404)
+        if not _may_use(request, view):
+            return JSONResponse({"error": f"your account may not use {view.control}; ask the operator"}, 403)
+
+        stored = await self._run_in_lane("write", self._submit, view, tap, request.scope["user"])
+        return await self._await_verdict(stored)
+
+    def _submit(self, view: ControlView, tap: _Tap, user: str) -> ControlRequest:
+        from edgewater_server.alarms.controls.requests import submit_request
+
+        # Off is safe whatever the page showed, so its age counts from here.
+        shown_at = datetime.now(UTC) if tap.value == "off" else datetime.fromtimestamp(tap.shown_at, UTC)
+        with open_stack_lake(self._directory) as lake:
+            return submit_request(
+                lake, view, tap.value, user=user, request_id=tap.id, revision=tap.revision, shown_at=shown_at
+            )
+
+    async def _await_verdict(self, stored: ControlRequest) -> Response:
+        from edgewater_server.alarms.controls.requests import VERDICT_TIMEOUT_S, wait_for_verdict
+        from edgewater_server.alarms.controls.tables import Verdict
+
+        def wait(waiting: ControlRequest) -> ControlRequest:
+            return wait_for_verdict(self._get_commits(), waiting, _WAIT_STEP_S)
+
+        deadline_s = time.monotonic() + VERDICT_TIMEOUT_S
+        while stored.verdict is None and time.monotonic() < deadline_s:
+            stored = await self._run_in_lane("wait", wait, stored)
+
+        if stored.verdict is None:
+            return JSONResponse({"verdict": "pending"}, 202)
+        if stored.verdict == Verdict.REFUSED:
+            return JSONResponse({"verdict": stored.verdict, "error": stored.reason}, 409)
+        return JSONResponse({"verdict": stored.verdict})
+
+
+def _may_use(request: Request, view: ControlView) -> bool:
+    return request.scope["is_editor"] or any(fnmatchcase(request.scope["user"], pattern) for pattern in view.users)
+
+
+def _describe_view(request: Request, view: ControlView, now: datetime, zone: ZoneInfo) -> dict[str, Any]:
+    from edgewater_server.alarms.controls.tables import AUTO, Source, State
+    from edgewater_server.alarms.controls.views import describe_control
+
+    chosen = {Source.USER: view.wanted, Source.ALARM: AUTO, Source.DEFAULT: AUTO}.get(view.source)
+    return {
+        "control": view.control,
+        "device": view.device,
+        "range": view.range,
+        "revision": view.revision,
+        "may_use": _may_use(request, view),
+        "chosen": chosen,
+        "text": describe_control(view, now, zone, limited=request.scope["visible"] is not None),
+        "needs_attention": view.state in (State.PROBLEM, State.PAUSED) or view.source == Source.FORCE,
+    }
+
+
+async def _read_tap(request: Request) -> _Tap:
+    body = b""
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > _BODY_BYTES_MAX:
+            raise RejectError(f"invalid request for a control: it has more than {_BODY_BYTES_MAX} bytes")
+    try:
+        return msgspec.json.decode(body, type=prepare_type(_Tap))
+    except DECODE_ERRORS as error:
+        raise RejectError(f"invalid request for a control: {error}") from None
