@@ -76,7 +76,9 @@ class ControlsApi:
         self._get_commits = get_commits
         self._choose_timezone = choose_timezone
         self._cached: tuple[int | None, list[ControlView]] = None, []
-        self._threads = {lane: ThreadPoolExecutor(THREADS_MAX, f"controls-{lane}") for lane in ("read", "write", "wait")}
+        self._threads = {
+            lane: ThreadPoolExecutor(THREADS_MAX, f"controls-{lane}") for lane in ("read", "write", "wait")
+        }
         self.routes = [
             Route("/api/controls", self._get_controls),
             Route("/api/control-names", self._get_names),
@@ -132,9 +134,9 @@ class ControlsApi:
     def _submit(self, view: ControlView, tap: _Tap, user: str) -> ControlRequest:
         from edgewater_server.alarms.controls.requests import submit_request
 
-        # Off is safe whatever the page showed, so its age counts from here.
-        shown_at = datetime.now(UTC) if tap.value == "off" else datetime.fromtimestamp(tap.shown_at, UTC)
         with open_stack_lake(self._directory) as lake:
+            # Off must get through whatever the page showed, so its age counts from here.
+            shown_at = datetime.now(UTC) if tap.value == "off" else datetime.fromtimestamp(tap.shown_at, UTC)
             return submit_request(
                 lake, view, tap.value, user=user, request_id=tap.id, revision=tap.revision, shown_at=shown_at
             )

@@ -6,14 +6,15 @@ and always does its own TLS.
 
 Guarantees: the console's only state of its own is the sessions of browsers.
 
-Limits: it runs at a low CPU priority, and the out-of-memory killer picks it before the services that carry rows.
+Limits: the out-of-memory killer picks it before the services that carry rows. Only the processes of its SQL and imports
+have a low CPU priority, because a control's Off must get through on a busy machine. Its own threads cannot have one,
+since they would hold the GIL while they wait for the CPU.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +22,7 @@ from pathlib import Path
 from edgewater.status.services import ConsoleStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.network.listen_addresses import client_host, format_host_port, is_loopback
+from edgewater.system.processes.priority import child_priority
 from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.proxy import ProxyConfig
@@ -40,7 +42,6 @@ from .app import ConsoleApp
 __all__ = ["run_console"]
 
 _OOM_SCORE_ADJUSTMENT = "500"
-_NICE = 10
 _SHUTDOWN_TIMEOUT_S = 2
 
 
@@ -61,8 +62,7 @@ def run_console(
     """
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
-    os.nice(_NICE)
-    _set_session_nice(_NICE)
+    child_priority.is_low = True
     start_closing_idle_databases()
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
@@ -73,13 +73,6 @@ def run_console(
     ):
         serving = _serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, settings, timezone)
         return asyncio.run(serving)
-
-
-def _set_session_nice(nice: int) -> None:
-    # Linux divides CPU time among sessions first (autogroups), and each service of `edgewater up` has its own session.
-    if os.getsid(0) == os.getpid():
-        with contextlib.suppress(OSError):
-            Path("/proc/self/autogroup").write_text(str(nice))
 
 
 async def _serve(
@@ -122,7 +115,6 @@ async def _serve(
         )
 
     def stop() -> None:
-        _set_session_nice(0)  # On a busy machine, it would otherwise be killed before it has had the time to stop.
         console.ending.set()
         server.should_exit = True
 

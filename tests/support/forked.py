@@ -160,8 +160,8 @@ def _run(command: list[str], environment: dict[str, str], directory: str, files:
     """Run the command. This is called in the forked process."""
     if own_group:
         os.setpgrp()
-    # The console lowers its priority. Other tests that run meanwhile would starve it, and its queries would time out.
-    os.nice = lambda _increment: os.getpriority(os.PRIO_PROCESS, 0)
+    # The console lowers the priority of its queries. Other tests that run meanwhile would starve them.
+    os.setpriority = lambda *_: None
     # Reuse the fork server for this process's children. multiprocessing would start another one.
     forkserver._forkserver.ensure_running = lambda: None  # type: ignore[method-assign]
     for number, file in enumerate(files):

@@ -41,11 +41,11 @@ def edgewater(*arguments: str | Path) -> list[str]:
 
 
 def edgewater_console(*options: str | Path) -> list[str]:
-    """Return the command line of a console that keeps its CPU priority, for `subprocess`.
+    """Return the command line of a console whose queries keep their CPU priority, for `subprocess`.
 
-    Otherwise the tests that run meanwhile starve it. `forked.py` does the same for the processes that it starts.
+    Otherwise the tests that run meanwhile starve them. `forked.py` does the same for the processes that it starts.
     """
-    entry = f"import os; os.nice = lambda increment: 0\n{_ENTRY}"
+    entry = f"import os; os.setpriority = lambda *_: None\n{_ENTRY}"
     return [sys.executable, "-c", entry, "console", *map(str, options)]
 
 

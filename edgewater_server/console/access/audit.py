@@ -1,6 +1,6 @@
 """Log who signs in to the console, and who changes what.
 
-Guarantees: every request that needs an editor or uses a control is logged, unless it is listed here as changing nothing.
+Guarantees: every request that needs an editor or uses a control is logged, unless it is listed as changing nothing.
 A line never has a password, a session token or the content of an upload.
 
 Limits: within WINDOW_S, a program's sign-in is logged once, and a refusal the 1st, 2nd, 4th, 8th ... time. Refusals

@@ -42,7 +42,7 @@ def _is_shown(panel: Panel, fleet: Fleet) -> bool:
 
 
 def hide_selectors(dashboard: Dashboard) -> Dashboard:
-    """Return a reduced dashboard as the viewer gets it, without selectors and the names of tables, rows and controls."""
+    """Return a reduced dashboard as the viewer gets it, without selectors and names of tables, rows and controls."""
     return replace(dashboard, panels=tuple(map(_hide_selector, dashboard.panels)))
 
 

@@ -27,6 +27,7 @@ import msgspec
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
 from edgewater.system.processes.own_command import edgewater_command
+from edgewater.system.processes.priority import child_priority
 
 __all__ = ["ImportOptions", "UploadOptions", "UploadedFile"]
 
@@ -123,6 +124,7 @@ class UploadedFile:
             )
         except OSError as error:
             raise StopError(f"cannot start a process: {error.strerror}") from None
+        child_priority.apply(process.pid)
         self._process = process
         self.state = state
         self.share = None

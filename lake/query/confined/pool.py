@@ -17,6 +17,7 @@ from contextlib import ExitStack, suppress
 
 from edgewater.errors import RetryError
 from edgewater.system.processes.allocators import get_allocator_variables
+from edgewater.system.processes.priority import child_priority
 from lake.query.batch_sizes import TRANSFER_ROW_BYTES_MAX
 from lake.query.memory_budget import is_machine_small
 from lake.stores.spill import spill_folder
@@ -54,6 +55,7 @@ class QueryProcess:
                     env=environment,
                 )
             resources.enter_context(self._process)
+            child_priority.apply(self._process.pid)
             self._resources = resources.pop_all()
 
     @property

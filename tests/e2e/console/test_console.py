@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
 import re
 import subprocess
 import urllib.request
@@ -179,21 +178,6 @@ def test_standalone_console_reports_that_nothing_runs_and_exits_0_on_sigterm(tmp
         assert needs[0]["title"] == f"nothing runs in {tmp_path}"
         assert process.wait(DEADLINE_S) == 0
         assert process.stdout.read() == ""
-
-
-@pytest.mark.skipif(not Path("/proc/self/autogroup").exists(), reason="this kernel does not schedule sessions")
-def test_console_has_a_low_priority_until_it_is_told_to_stop(tmp_path: Path) -> None:
-    (tmp_path / "run").mkdir()
-    command = edgewater_console("--dir", tmp_path, "--port", "0")
-    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as process:
-        session = Path(f"/proc/{process.pid}/autogroup")
-        try:
-            assert process.stdout.readline().startswith(b"console http://")
-            assert session.read_text().split()[-1] == "10"
-        finally:
-            process.terminate()
-        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # Its files in /proc stay until it is reaped.
-        assert session.read_text().split()[-1] == "0"
 
 
 def test_every_page_fits_a_phone_without_script_errors_or_injected_markup(console: str, tmp_path: Path) -> None:
