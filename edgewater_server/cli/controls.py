@@ -95,7 +95,7 @@ def _set_control(arguments: argparse.Namespace) -> int:
     subject = f"{view.control} on {view.device}"
     if request.verdict is None:
         raise StopError(
-            f"the alarm service did not answer within {requests.VERDICT_TIMEOUT_S:g} s, and will not accept the request "
+            f"the alarm service did not answer within {requests.VERDICT_TIMEOUT_S:g} s, and will refuse this "
             f"later; `edgewater status` shows whether it runs, and `edgewater controls` the state of {subject}"
         )
     if request.verdict != Verdict.ACCEPTED:
