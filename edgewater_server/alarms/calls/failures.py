@@ -24,9 +24,16 @@ class CallFailures:
         self._failures: dict[CallTarget, CallRecord] = {}
         self._lost_ends: dict[tuple[CallTarget, str], CallRecord] = {}
         """By target and receiver."""
+        self.succeeded: set[str] = set()
+        """The receivers whose latest attempt has succeeded."""
 
     def note(self, record: CallRecord, *, is_started: bool) -> None:
         """Note a call's outcome. `is_started` says whether a start call may have run on its target."""
+        if record.outcome == "done":
+            self.succeeded.add(record.receiver)
+        elif record.outcome in (*FAILURES, "waiting"):
+            self.succeeded.discard(record.receiver)
+
         if record.event == "end" and record.detail.endswith(REMOVED):
             if is_started:
                 self._lost_ends[record.target, record.receiver] = record

@@ -115,7 +115,7 @@ class CallQueue:
 
         self._last_number = records[-1].call if records else 0
         self._changed.clear()
-        self._failures = CallFailures()
+        self.failures = CallFailures()
         self._held = HeldEnds(record for record in records if record.held)
         self._started_targets: set[CallTarget] = set()
         """The targets on which a start call may have run since the last successful end call."""
@@ -182,7 +182,7 @@ class CallQueue:
             for record in (call.record for call in following if not call.record.owed):
                 record.owed = True
                 self._changed.add(record)
-        self._failures.forget_old(rules, now)
+        self.failures.forget_old(rules, now)
 
     def _finish_or_select_due(
         self, busy: set[CallTarget], rules: AlarmConfig, now: datetime
@@ -406,14 +406,14 @@ class CallQueue:
         elif record.outcome == "done":
             self._started_targets.discard(record.target)
 
-        self._failures.note(record, is_started=record.owed or record.target in self._started_targets)
+        self.failures.note(record, is_started=record.owed or record.target in self._started_targets)
 
     def list_notices(self, rules: AlarmConfig) -> list[Notice]:
-        return self.restarts.list_notices(rules) + self._failures.list_notices()
+        return self.restarts.list_notices(rules) + self.failures.list_notices()
 
     def describe_failures(self) -> dict[str, str]:
         """Describe, by receiver, the latest call that has failed for good within FAILURE_PERIOD."""
-        return self._failures.describe()
+        return self.failures.describe()
 
     def describe_problems(self) -> dict[str, str]:
         """Describe, by receiver, a call that is being retried or has failed for good."""

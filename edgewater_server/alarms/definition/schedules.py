@@ -48,6 +48,13 @@ class WeeklySchedule:
             for day in range(first, first + day_count):
                 self._spans.append((day * _DAY_MINUTES + start, minutes))
 
+    def __eq__(self, other: object) -> bool:
+        """Without this, every reload would look like an edit of the receivers that have quiet hours."""
+        return isinstance(other, WeeklySchedule) and (self.texts, str(self.zone)) == (other.texts, str(other.zone))
+
+    def __hash__(self) -> int:
+        return hash(self.texts)
+
     def __contains__(self, at: datetime) -> bool:
         minute = self._get_minute_of_week(at)
         return any((minute - start) % _WEEK_MINUTES < minutes for start, minutes in self._spans)

@@ -150,6 +150,8 @@ class NotificationSender:
         self._made_s: dict[str, float] = {}
         """When each waiting alarm message was made, by id. This outlasts a reload of the outbox."""
         self.problems: dict[str, tuple[datetime, str]] = {}
+        self.recovered: set[str] = set()
+        """The receivers whose last problem has ended with a delivery, and not with an edit."""
 
     def has_unblocked_messages(self, outbox: NotificationOutbox) -> bool:
         """Return True if an alarm's message was waiting for an attempt that has ended since `collect_outcomes()`."""
@@ -195,6 +197,7 @@ class NotificationSender:
                 since = min(since, other[0])
                 reason = f"{other[1]}; {reason}"
             self.problems[destination.receiver] = since, reason
+            self.recovered.discard(destination.receiver)
 
     def _to_monotonic(self, at: datetime, outbox: NotificationOutbox) -> float:
         """Convert a stored time. Durations are measured from the result, so that setting the clock has no effect."""
@@ -241,6 +244,8 @@ class NotificationSender:
                 self._note_refusal(queue, message, outcome.answer, outbox, now).postpone(now_s)
             else:
                 outbox.record_outcome(message, outcome.answer, now)
+                if destination.receiver in self.problems:
+                    self.recovered.add(destination.receiver)
 
         if is_finished:
             queue.attempt = None

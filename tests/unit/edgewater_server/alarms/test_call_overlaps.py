@@ -151,6 +151,7 @@ def test_failing_end_makes_way_for_the_next_and_stays_reported(board: Board) -> 
     board.run(20)
     assert board.relays == {"north": 1, "south": 0}
     assert [*board.plant.queue.describe_failures()] == ["north"]
+    assert board.plant.queue.failures.succeeded == {"south"}
 
 
 def test_released_ends_expire_and_stay_unsent(board: Board) -> None:

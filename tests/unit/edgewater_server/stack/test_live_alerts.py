@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from edgewater_server.stack.live_alerts import QUIET_S, ConditionWatch
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
@@ -97,3 +99,18 @@ def test_devices_that_are_only_counted_get_whole_sentences_and_no_claim_of_recov
     update(32, 0)
     assert "27 more devices are silent or have a problem: edgewater devices" in update(32, 10)
     assert update(5, 20) == ["no other devices are silent or have a problem"]
+
+
+@pytest.mark.parametrize(("working", "words"), [(["gas"], "has recovered"), ([], "is no longer reported, but has not")])
+def test_receiver_has_recovered_only_after_a_success(working: list[str], words: str) -> None:
+    watch = ConditionWatch()
+
+    def update(now_s: float, **fields: Any) -> list[str]:
+        files = parse_statuses({"alarms": {"pid": 1, "at": NOW_S, "alarms_open": 1, **fields}})
+        observation = StackObservation("data", NOW_S, files, {"alarms": True}, {}, {})
+        return watch.update(observation, build_status_report(observation, None), now_s)
+
+    update(0, failing_receivers=["[to.gas]: no"])
+    assert update(10, failing_receivers=["[to.gas]: no"]) == ["receiver [to.gas] fails: no"]
+    [line] = update(20, working_receivers=working)
+    assert line.startswith(f"receiver [to.gas] {words}")

@@ -411,3 +411,20 @@ def test_lamp_gets_no_command_whose_end_release_0_7_has_dropped(tmp_path) -> Non
     world.restart(lamp())
     world.run()
     assert world.arrived == []
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_receiver_has_recovered_only_after_a_delivery(tmp_path, is_removed) -> None:
+    world = World(tmp_path, hook(A))
+    world.down[A] = 60
+    world.start()
+    world.down.clear()
+    world.edit("" if is_removed else hook(A))
+    world.run(61)
+    assert (world.problem(), world.sender.recovered) == ("", set() if is_removed else {"me"})
+
+
+def test_receiver_with_quiet_hours_is_unchanged_by_a_reload(tmp_path) -> None:
+    text = PERSON + 'quiet = "22:00-06:00"\n[project]\ntimezone = "Europe/Vienna"'
+    world = World(tmp_path, text)
+    assert world._parse(text) == world._parse(text) != world._parse(text.replace("22", "23"))
