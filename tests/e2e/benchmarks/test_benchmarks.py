@@ -51,6 +51,7 @@ BENCHMARKS = [
     ("postgres_port.py", [], "both servers gave the same answers"),
     ("end_to_end.py", [], "every row accepted landed, none twice, in each run"),
     ("alarms.py", [], "each alarm came once"),
+    ("controls.py", [], "each plug got its commands, and no others"),
     ("years.py", [], "each hour has its readings"),
     ("old_site.py", ["--only", "upkeep", "logs"], "every answer agrees with the history"),
     ("lived_site.py", [], "no row was exported again"),
@@ -88,6 +89,8 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
         requires("two-machines")
     if script == "postgres_port.py":
         requires("postgresql")
+    if script == "controls.py":
+        requires("moto")
     if script == "s3_requests.py":
         requires("minio")
     command = [sys.executable, ROOT / "benchmarks" / script, *options]
