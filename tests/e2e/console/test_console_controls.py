@@ -45,7 +45,7 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         click(browser, "#save")
         browser.until("$('#viewing') !== null")
 
-        open_on_phone(browser, stack, "device.html?id=elm-well")
+        open_on_phone(browser, stack, "device.html?id=new-well")
         browser.value(f"$({ON!r}).click(); $({ON!r}).click()")
         wait_for_text(browser, PUMP, "Accepted")
         wait_for_text(browser, PUMP, "Wanted on, by somebody at the console")
@@ -71,14 +71,14 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         browser.ask("Network.enable")
         browser.ask("Network.setBlockedURLs", urls=["*/api/controls?*"])
         browser.value(f"const awake = Date.now; Date.now = () => awake() + 3600e3; $({ON!r}).click()")
-        wait_for_text(browser, PUMP, "nothing was sent")
+        wait_for_text(browser, PUMP, "was not sent")
         wait_for_text(browser, PUMP, "Only Off can be sent.")
         browser.picture(tmp_path / "customer-stale.png")
         click(browser, OFF)
         wait_for_text(browser, PUMP, "Accepted")
 
     assert [(request.user, request.device, request.value) for request in service.requests] == [
-        ("somebody at the console", "elm-well", "on"),
+        ("somebody at the console", "new-well", "on"),
         ("oak", "oak-well", "22.5"),
         ("oak", "oak-well", "off"),
     ]

@@ -28,13 +28,14 @@ def build_targets(now: datetime) -> list[TargetRecord]:
     return [
         TargetRecord(control="pump", device="oak-well", revision=3, wanted="off", source=Source.DEFAULT),
         TargetRecord(control="pump", device="elm-well", revision=3, wanted="off", source=Source.DEFAULT),
+        TargetRecord(control="pump", device="new-well"),
         TargetRecord(control="heating", device="oak-well", wanted=21.0, state=State.WAITING, **by_hand, **reported),
         TargetRecord(control="valve", device="oak-well", wanted="off", state=State.CONFIRMED, **by_alarm),
     ]
 
 
 class FakeControls:
-    """The wells of the customers oak and elm, which have no rows. `requests` has those that were judged."""
+    """The wells of the customers oak and elm, and an unregistered one. `requests` has those that were judged."""
 
     def __init__(self, directory: Path) -> None:
         now = datetime.now(UTC)

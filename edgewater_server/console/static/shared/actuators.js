@@ -18,7 +18,7 @@ const REFRESH_S = 2;
 /** The service refuses an age of 15 s, and the request needs some time to get there. */
 const FRESH_S = 10;
 const ACCEPTED_SHOWN_S = 10;
-const OUT_OF_DATE = "This page is out of date, so nothing was sent.";
+const OUT_OF_DATE = "This tap was not sent.";
 
 await loadStyles(new URL("../styles/actuators.css", import.meta.url));
 
