@@ -19,7 +19,7 @@ from lake.derived.plan import HOUR_US
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.snapshots.progress import REFRESH, Progress, Retention
 from lake.tables.minute_view import MINUTES, is_view
-from lake.tables.own_tables import DEFAULT_AGES_S
+from lake.tables.own_tables import DEFAULT_AGES_S, is_usurped
 from lake.tables.row_regions import format_time
 from lake.tables.schema import HOURS, STORED_HOURS
 from lake.transaction_log.regions import BEFORE_ALL
@@ -54,8 +54,12 @@ class HourlyRollup:
         """Return the maximum age of the rows of any table in seconds, or None if they are kept."""
         context = self._context
         ages = context.policy.retention_s
+        if table in DEFAULT_AGES_S and table not in ages:
+            cached = context.tables.get_table(table)
+            is_foreign = cached is not None and is_usurped(table, cached.columns)
+            return None if is_foreign else DEFAULT_AGES_S[table]
         if table != STORED_HOURS or table in ages:
-            return ages.get(table, DEFAULT_AGES_S.get(table))
+            return ages.get(table)
         if HOURS in ages:
             # The age is meant for a user's table of that name, unless it has already made hours outlive their minutes.
             is_taken = context.tables.get_table(HOURS) is not None

@@ -33,10 +33,17 @@ from stream_jobs.jobs.state_store import StateEntries
 
 from .demands import DemandFinder
 from .judging import judge_request
-from .problems import list_notices, list_problems, make_notice, update_state
+from .problems import list_blocked_controls, list_notices, list_problems, make_notice, update_state
 from .reports import ReportReader
 from .sending import ControlSender
-from .tables import CONTROL_REQUESTS, ControlRequest, build_request_rows, load_pending_requests, read_restore_mark
+from .tables import (
+    CONTROL_REQUESTS,
+    ControlRequest,
+    build_request_rows,
+    list_foreign_tables,
+    load_pending_requests,
+    read_restore_mark,
+)
 from .target import RESTORED, Target
 from .target_set import TargetSet
 from .transport import ControlTransport
@@ -84,6 +91,7 @@ class ControlLoop:
         self._seen_devices: set[str] | None = None
         self._erasure: int | None = None
         self._erased: Tombstones = {}
+        self._foreign_tables = list_foreign_tables(snapshot)
         records = self._targets.load(snapshot)
 
         self._is_new_owner |= self._stored.get("owner", self._owner) != self._owner
@@ -99,15 +107,17 @@ class ControlLoop:
 
     def set_rules(self, rules: AlarmConfig, details: DeviceDetails, registered: Iterable[str]) -> None:
         """Switch to these rules and registry values."""
-        self._controls = rules.controls
+        self._declared = rules.controls
         self._details = details
         self._demands = DemandFinder(rules, details, self._timeline)
         self._registered = set(registered) - {ALL_DEVICES}
         self._apply_controls()
-        if rules.controls:
-            self._entries["owner"] = self._owner
 
     def _apply_controls(self) -> None:
+        # A commit to a foreign table would fail, and hold up the alarms with it.
+        self._controls = {} if self._foreign_tables else self._declared
+        if self._controls:
+            self._entries["owner"] = self._owner
         self._targets.set_controls(self._controls, self._details, self._timeline.steady.timestamp())
         self._targets.add_devices(self._registered)
 
@@ -122,6 +132,9 @@ class ControlLoop:
         self._decided_s = self._clock.monotonic_s()
         now_s = self._timeline.steady.timestamp()
         paused: set[TargetKey] = set()
+        if self._foreign_tables:
+            self._foreign_tables = list_foreign_tables(snapshot)
+            self._apply_controls()
         if self._controls:
             demands = self._demands.find(tracker, snapshot)
             self._follow_erasures()
@@ -263,6 +276,8 @@ class ControlLoop:
 
     def list_problems(self) -> list[ControlProblem]:
         """Return the problems for the status."""
+        if self._foreign_tables:
+            return list_blocked_controls(self._declared, self._foreign_tables[0])
         return list_problems(self._targets.active.values(), self._targets.crowded)
 
     def list_notices(self) -> list[Notice]:

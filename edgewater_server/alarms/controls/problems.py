@@ -18,7 +18,7 @@ from .tables import Source, State, format_value
 from .target import Target
 from .target_set import TARGETS_MAX
 
-__all__ = ["list_notices", "list_problems", "make_notice", "update_state"]
+__all__ = ["list_blocked_controls", "list_notices", "list_problems", "make_notice", "update_state"]
 
 UNCONFIRMED_S = 120.0
 PROBLEMS_MAX = 50
@@ -83,6 +83,12 @@ def list_problems(targets: Iterable[Target], crowded: Collection[str]) -> list[C
             name, device = target.key
             problems.append(ControlProblem(control=name, device=device, cause=cause, text=f"{prefix} {text}"[:500]))
     return problems[:PROBLEMS_MAX]
+
+
+def list_blocked_controls(names: Iterable[str], table: str) -> list[ControlProblem]:
+    """Return a problem for each control, because `table` is not Edgewater's."""
+    text = f"does nothing, because another table has the name {table}; run `edgewater lake drop {table}`"
+    return [ControlProblem(control=name, device="", cause="foreign-table", text=text) for name in names][:PROBLEMS_MAX]
 
 
 def list_notices(targets: Iterable[Target]) -> Iterator[Notice]:

@@ -22,7 +22,7 @@ from edgewater_server.alarms.table import TIME, merged_column
 from lake.commits import Commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import ProgressStore
-from lake.tables.own_tables import CONTROL_REQUESTS, CONTROLS, RESTORED_POSITION
+from lake.tables.own_tables import CONTROL_REQUESTS, CONTROL_TABLES, CONTROLS, RESTORED_POSITION, is_usurped
 
 __all__ = [
     "AUTO",
@@ -38,6 +38,7 @@ __all__ = [
     "build_control_rows",
     "build_request_rows",
     "format_value",
+    "list_foreign_tables",
     "load_controls",
     "load_pending_requests",
     "load_request",
@@ -205,6 +206,12 @@ def parse_value(text: str) -> Value | None:
     if not text:
         return None
     return text if text in ("on", "off") else float(text)
+
+
+def list_foreign_tables(snapshot: InternalSnapshot) -> list[str]:
+    """Return those of the two names that a table without our merge rules has."""
+    visible = snapshot.with_usurped_tables()
+    return sorted(table for table in CONTROL_TABLES if is_usurped(table, visible.stored_columns(table)))
 
 
 def load_controls(snapshot: InternalSnapshot) -> tuple[dict[str, Declaration], list[TargetRecord]]:

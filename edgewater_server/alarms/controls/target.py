@@ -20,7 +20,7 @@ __all__ = ["DEADLINE_S", "ENDED_FORCE", "RESTORED", "Round", "Target"]
 
 DEADLINE_S = 10.0
 """An attempt has no effect after this long."""
-RESTORED = "the lake was restored from a backup"
+RESTORED = "the lake was restored or rolled back"
 ENDED_FORCE = "an edit or a retirement ended an alarm that forced it"
 
 

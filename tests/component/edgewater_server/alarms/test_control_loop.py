@@ -18,6 +18,7 @@ from edgewater_server.alarms.service import AlarmService
 from lake.commits import open_commits
 from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
+from lake.refresh.dropping import drop_table
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import READINGS
 from stream_jobs.jobs.state_store import StateTakenError
@@ -133,6 +134,18 @@ def _finished(result):
 def site(tmp_path):
     with open_commits(str(tmp_path / "lake"), create=True) as lake:
         yield Site(tmp_path, lake)
+
+
+def test_foreign_table_stops_only_the_controls_until_it_is_dropped(site):
+    site.lake.write({tables.CONTROLS: pa.table({"control": ["mine"]})})
+    site.start(PUMP + LOW)
+    site.measure("tank", "level", 1)
+    assert site.service.get_status_fields()["alarms_open"] == 1
+    assert (site.sent, site.list_problems()) == ([], ["control:pump:foreign-table"])
+
+    drop_table(site.lake, tables.CONTROLS)
+    site.run(0, 0)
+    assert (site.sent, site.list_problems()) == (["on"], [])
 
 
 def test_set_lapses_without_a_fresh_reading_and_the_default_follows_it(site):
