@@ -190,6 +190,8 @@ class Target:
             self.clear_confirmation(now_s)
         else:
             record.is_changed_at_device = not confirms(self.control, record.wanted, value)
+            if record.is_changed_at_device and self.control.repeat_s:
+                record.waiting_since_s = now_s  # A repeat is to undo the change, and it is a problem if none does.
             record.settled_s = arrived_s
             self.round = Round(sent_s=self.round.sent_s, check_due_s=self.round.check_due_s)
         return True
