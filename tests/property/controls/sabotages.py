@@ -55,9 +55,11 @@ SABOTAGES = {
     # Changes at the device
     "local-switches-are-fought": _replace(78, _OTHER, "record.source == Source.FORCE", "True"),
     "a-crash-undoes-a-local-switch": _replace(78, f"{_TARGET}doubt", "not self.record.is_changed_at_device", "True"),
+    "a-local-switch-ends-no-value": _replace(100, _OTHER, "record.hand != OFF"),
     # Sending
     "attempts-overlap": _replace(0, _DUE, "target.key in self._attempts"),
     "unknown-outcomes-are-not-awaited": _replace(77, _DUE, "now_s < self._blocked_until_s.get(target.key, now_s)"),
+    "a-new-owner-does-not-wait": _replace(115, _DUE, "now_s < self._held_until_s"),
     "stale-owners-send": _replace(0, f"{_LOOP}_verify_ownership", "self._lake.catch_up()", "pass"),
     "confirmed-values-are-sent": _replace(0, _DUE, "target.record.is_settled and not target.control.repeat_s"),
     "nothing-is-repeated": _replace(1, _DUE, " and not target.control.repeat_s", ""),
