@@ -77,7 +77,7 @@ from .access.middleware import LimitedViewerMiddleware, conceal_error, may_revea
 from .access.overview import build_limited_overview
 from .access.routes import LIMITED_PAGES
 from .access.visible_devices import VisibleDevices
-from .controls_api import ControlsApi
+from .controls_api import ControlsApi, ControlsUser
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .devices.routes import DeviceHandler, DeviceRequest, DeviceRoutes, UnknownDeviceError
@@ -115,6 +115,7 @@ class ConsoleApp:
         self._commits: Commits | None = None
         self._lock = threading.Lock()
         self._visible = VisibleDevices(self.get_snapshot)
+        self._controls = ControlsApi(watch.directory, self.get_snapshot, self._get_commits)
         self.routes = [
             Route("/settings.js", self._get_page_settings),
             Route("/api/overview", self._get_overview),
@@ -129,7 +130,9 @@ class ConsoleApp:
                 Route(f"/api/do/{action}", self._post_change, methods=["POST"])
                 for action in ("confirm", "mute", "close", "register")
             ),
-            *ControlsApi(watch.directory, self.get_snapshot, self._get_commits, self._choose_timezone).routes,
+            Route("/api/controls", self._get_controls),
+            Route("/api/control-names", self._get_control_names),
+            Route("/api/do/control", self._post_control_request, methods=["POST"]),
             Route("/api/calls", self._get_calls),
             Route("/api/deployments", self._get_deployments),
             Route("/api/deployment", self._get_deployment),
@@ -211,6 +214,17 @@ class ConsoleApp:
             settings.update(limited=True, pages=LIMITED_PAGES)
         script = f"globalThis.consoleSettings = {json.dumps(settings)};\n"
         return Response(script, media_type="text/javascript")
+
+    async def _get_controls(self, request: Request) -> Response:
+        devices = request.query_params.getlist("device")
+        return JSONResponse(await self._controls.describe(_get_user(request), devices, self._choose_timezone(request)))
+
+    async def _get_control_names(self, request: Request) -> Response:
+        return JSONResponse(await self._controls.list_names(_get_user(request)))
+
+    async def _post_control_request(self, request: Request) -> Response:
+        reply = await self._controls.request(_get_user(request), request.stream())
+        return JSONResponse(reply.document, reply.status)
 
     # Starlette runs the handlers that are not coroutines in a thread pool.
 
@@ -445,3 +459,7 @@ async def _build_error_response(request: Request, error: Exception) -> Response:
     if request.scope.get("limit") is not None and not may_reveal(error):
         return JSONResponse({"error": conceal_error(error)}, 503)
     return JSONResponse({"error": str(error)}, 503 if isinstance(error, RetryError) else 400)
+
+
+def _get_user(request: Request) -> ControlsUser:
+    return ControlsUser(request.scope["user"], request.scope["is_editor"], request.scope["visible"])

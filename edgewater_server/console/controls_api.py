@@ -17,18 +17,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
+from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
-from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
@@ -42,7 +40,7 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ControlsApi"]
+__all__ = ["ControlsApi", "ControlsUser"]
 
 THREADS_MAX = 4
 _BODY_BYTES_MAX = 4096
@@ -50,6 +48,19 @@ _WAIT_STEP_S = 0.5
 """A thread waits only this long at a time, so that it holds up neither other verdicts nor the console's shutdown."""
 
 T = TypeVar("T")
+
+
+class ControlsUser(NamedTuple):
+    """Who is signed in. `visible` has the devices of a limited viewer."""
+
+    name: str
+    is_editor: bool
+    visible: frozenset[str] | None
+
+
+class Reply(NamedTuple):
+    document: dict[str, Any]
+    status: HTTPStatus = HTTPStatus.OK
 
 
 class _Tap(msgspec.Struct, forbid_unknown_fields=True):
@@ -62,33 +73,26 @@ class _Tap(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ControlsApi:
-    """Serves `routes`. `get_commits` returns the console's open lake, which is only read."""
+    """Answers the routes. `get_commits` returns the console's open lake, which is only read."""
 
     def __init__(
         self,
         directory: Path,
         get_snapshot: Callable[[], InternalSnapshot],
         get_commits: Callable[[], Commits],
-        choose_timezone: Callable[[Request], str],
     ) -> None:
         self._directory = directory
         self._get_snapshot = get_snapshot
         self._get_commits = get_commits
-        self._choose_timezone = choose_timezone
         self._cached: tuple[int | None, list[ControlView]] = None, []
         self._threads = {
             lane: ThreadPoolExecutor(THREADS_MAX, f"controls-{lane}") for lane in ("read", "write", "wait")
         }
-        self.routes = [
-            Route("/api/controls", self._get_controls),
-            Route("/api/control-names", self._get_names),
-            Route("/api/do/control", self._post_request, methods=["POST"]),
-        ]
 
     def _run_in_lane(self, lane: str, work: Callable[..., T], *arguments: object) -> Awaitable[T]:
         return asyncio.wrap_future(self._threads[lane].submit(work, *arguments))
 
-    def _list_views(self, request: Request) -> list[ControlView]:
+    def _list_views(self, user: ControlsUser) -> list[ControlView]:
         """Return the targets that the user sees. They are queried once for each commit."""
         snapshot = self._get_snapshot()
         from edgewater_server.alarms.controls.views import list_controls
@@ -98,37 +102,35 @@ class ControlsApi:
             views = list_controls(snapshot)
             self._cached = snapshot.transaction, views
 
-        visible = request.scope["visible"]
-        return [view for view in views if visible is None or view.device in visible]
+        return [view for view in views if user.visible is None or view.device in user.visible]
 
-    async def _get_names(self, request: Request) -> Response:
-        views = await self._run_in_lane("read", self._list_views, request)
-        return JSONResponse({"names": sorted({view.control for view in views})})
+    async def list_names(self, user: ControlsUser) -> dict[str, Any]:
+        views = await self._run_in_lane("read", self._list_views, user)
+        return {"names": sorted({view.control for view in views})}
 
-    async def _get_controls(self, request: Request) -> Response:
-        return JSONResponse(await self._run_in_lane("read", self._describe_controls, request))
+    async def describe(self, user: ControlsUser, devices: list[str], timezone: str) -> dict[str, Any]:
+        return await self._run_in_lane("read", self._describe_controls, user, set(devices), ZoneInfo(timezone))
 
-    def _describe_controls(self, request: Request) -> dict[str, Any]:
+    def _describe_controls(self, user: ControlsUser, devices: set[str], zone: ZoneInfo) -> dict[str, Any]:
         now = datetime.now(UTC)  # It is taken first, so that a slow answer counts as old.
-        devices = set(request.query_params.getlist("device"))
-        zone = ZoneInfo(self._choose_timezone(request))
-        views = [view for view in self._list_views(request) if view.device in devices]
+        views = [view for view in self._list_views(user) if view.device in devices]
         return {
-            "controls": [_describe_view(request, view, now, zone) for view in views],
+            "controls": [_describe_view(user, view, now, zone) for view in views],
             "is_operated": not views or bool(observe_services(self._directory).select_alive(AlarmsStatus)),
             "served_at": now.timestamp(),
         }
 
-    async def _post_request(self, request: Request) -> Response:
-        tap = await _read_tap(request)
-        views = await self._run_in_lane("write", self._list_views, request)
+    async def request(self, user: ControlsUser, body: AsyncIterable[bytes]) -> Reply:
+        tap = await _read_tap(body)
+        views = await self._run_in_lane("write", self._list_views, user)
         view = next((view for view in views if (view.control, view.device) == (tap.control, tap.device)), None)
         if view is None:
-            return JSONResponse({"error": f"{quote_value(tap.device)} has no control {quote_value(tap.control)}"}, 404)
-        if not _may_use(request, view):
-            return JSONResponse({"error": f"your account may not use {view.control}; ask the operator"}, 403)
+            message = f"{quote_value(tap.device)} has no control {quote_value(tap.control)}"
+            return Reply({"error": message}, HTTPStatus.NOT_FOUND)
+        if not _may_use(user, view):
+            return Reply({"error": f"your account may not use {view.control}; ask the operator"}, HTTPStatus.FORBIDDEN)
 
-        stored = await self._run_in_lane("write", self._submit, view, tap, request.scope["user"])
+        stored = await self._run_in_lane("write", self._submit, view, tap, user.name)
         return await self._await_verdict(stored)
 
     def _submit(self, view: ControlView, tap: _Tap, user: str) -> ControlRequest:
@@ -141,7 +143,7 @@ class ControlsApi:
                 lake, view, tap.value, user=user, request_id=tap.id, revision=tap.revision, shown_at=shown_at
             )
 
-    async def _await_verdict(self, stored: ControlRequest) -> Response:
+    async def _await_verdict(self, stored: ControlRequest) -> Reply:
         from edgewater_server.alarms.controls.requests import VERDICT_TIMEOUT_S, wait_for_verdict
         from edgewater_server.alarms.controls.tables import Verdict
 
@@ -153,17 +155,17 @@ class ControlsApi:
             stored = await self._run_in_lane("wait", wait, stored)
 
         if stored.verdict is None:
-            return JSONResponse({"verdict": "pending"}, 202)
+            return Reply({"verdict": "pending"}, HTTPStatus.ACCEPTED)
         if stored.verdict == Verdict.REFUSED:
-            return JSONResponse({"verdict": stored.verdict, "error": stored.reason}, 409)
-        return JSONResponse({"verdict": stored.verdict})
+            return Reply({"verdict": stored.verdict, "error": stored.reason}, HTTPStatus.CONFLICT)
+        return Reply({"verdict": stored.verdict})
 
 
-def _may_use(request: Request, view: ControlView) -> bool:
-    return request.scope["is_editor"] or any(fnmatchcase(request.scope["user"], pattern) for pattern in view.users)
+def _may_use(user: ControlsUser, view: ControlView) -> bool:
+    return user.is_editor or any(fnmatchcase(user.name, pattern) for pattern in view.users)
 
 
-def _describe_view(request: Request, view: ControlView, now: datetime, zone: ZoneInfo) -> dict[str, Any]:
+def _describe_view(user: ControlsUser, view: ControlView, now: datetime, zone: ZoneInfo) -> dict[str, Any]:
     from edgewater_server.alarms.controls.tables import AUTO, Source, State
     from edgewater_server.alarms.controls.views import describe_control
 
@@ -173,16 +175,16 @@ def _describe_view(request: Request, view: ControlView, now: datetime, zone: Zon
         "device": view.device,
         "range": view.range,
         "revision": view.revision,
-        "may_use": _may_use(request, view),
+        "may_use": _may_use(user, view),
         "chosen": chosen,
-        "text": describe_control(view, now, zone, limited=request.scope["visible"] is not None),
+        "text": describe_control(view, now, zone, limited=user.visible is not None),
         "needs_attention": view.state in (State.PROBLEM, State.PAUSED) or view.source == Source.FORCE,
     }
 
 
-async def _read_tap(request: Request) -> _Tap:
+async def _read_tap(chunks: AsyncIterable[bytes]) -> _Tap:
     body = b""
-    async for chunk in request.stream():
+    async for chunk in chunks:
         body += chunk
         if len(body) > _BODY_BYTES_MAX:
             raise RejectError(f"invalid request for a control: it has more than {_BODY_BYTES_MAX} bytes")

@@ -17,7 +17,7 @@ from edgewater.tls.paho_adapter import PacketFedPahoClient
 
 from .packets import PacketBuffer, encode_qos0_publish
 
-__all__ = ["KEEPALIVE_S", "ConnectAttempt", "PahoClient"]
+__all__ = ["KEEPALIVE_S", "ConnectAttempt", "PahoClient", "build_expiry"]
 
 PUBLISHES_MAX = 200
 RECEIVE_MAX = 1000
@@ -27,6 +27,13 @@ _MESSAGE_EXPIRY_S = 60
 """The MQTT 5 expiry of an acknowledgement to a device. The device will have asked again long before that."""
 _NEVER_EXPIRES = 0xFFFFFFFF
 """The MQTT 5 session expiry that means never, which matches MQTT 3.1.1."""
+
+
+def build_expiry(expiry_s: int) -> Properties:
+    """Return the properties that make a broker drop a message which it has queued for `expiry_s`."""
+    properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
+    properties.MessageExpiryInterval = expiry_s
+    return properties
 
 
 class PahoClient(PacketFedPahoClient):
@@ -73,10 +80,7 @@ class PahoClient(PacketFedPahoClient):
 
     def send(self, topic: str, payload: bytes) -> bool:
         """Publish with QoS 1, not retained. Return False if too many messages are unacknowledged."""
-        properties = None
-        if self._version_5:
-            properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]
-            properties.MessageExpiryInterval = _MESSAGE_EXPIRY_S
+        properties = build_expiry(_MESSAGE_EXPIRY_S) if self._version_5 else None
         return self.publish(topic, payload, qos=1, properties=properties).rc == MQTTErrorCode.MQTT_ERR_SUCCESS
 
     def send_together(self, messages: Iterable[tuple[str, bytes]]) -> None:

@@ -11,7 +11,7 @@ from tools.suite_parts import QUICK_FOLDERS, list_test_parts
 E2E = ROOT / "tests" / "e2e"
 COMMANDS_BY_FEATURE = {
     "agent": ["agent"],
-    "alarms": ["alarms"],
+    "alarms": ["alarms", "controls"],
     "backup": ["backup", "restore", "migrate"],
     "bridge": ["bridge", "shards"],
     "calls": ["gateway", "trace", "logs"],

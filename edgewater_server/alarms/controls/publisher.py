@@ -15,9 +15,6 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from paho.mqtt.packettypes import PacketTypes
-from paho.mqtt.properties import Properties
-
 from edgewater.errors import EdgewaterError
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.calls.attempt import TIME_LEFT_S_MIN
@@ -25,6 +22,7 @@ from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.alarms.receivers.mqtt import connect
 from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
+from stream_jobs.mqtt_client.paho_client import build_expiry
 
 from .transport import INTERNAL_ERROR, SendOutcome, SendResult
 
@@ -113,7 +111,7 @@ class BrokerPublisher:
                 if (left_s := command.deadline_s - self._clock.monotonic_s()) >= TIME_LEFT_S_MIN:
                     unsent.remove(command)
                     written.append(command)
-                    properties = _build_expiry(left_s) if can_expire else None
+                    properties = build_expiry(int(left_s)) if can_expire else None
                     client.publish(command.topic, command.payload, qos=0, retain=False, properties=properties)
             is_delivered = not written or self._wait_for_delivery(client, min(item.deadline_s for item in written))
         finally:
@@ -136,13 +134,6 @@ class BrokerPublisher:
             if left_s <= 0 or client.loop(left_s):
                 return False
         return is_sent and client.socket() is not None
-
-
-def _build_expiry(left_s: float) -> Properties:
-    """Tell a broker that queues messages for an absent device to drop this one at its deadline."""
-    properties = Properties(PacketTypes.PUBLISH)  # type: ignore[no-untyped-call]  # paho lacks these annotations.
-    properties.MessageExpiryInterval = int(left_s)
-    return properties
 
 
 def _reset(client: OneShotMqttClient) -> None:

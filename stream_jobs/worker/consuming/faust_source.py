@@ -30,10 +30,17 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 import faust
+from aiokafka import AIOKafkaConsumer  # type: ignore[import-untyped,unused-ignore]
 from aiokafka.errors import KafkaError  # type: ignore[import-untyped,unused-ignore]
 from faust.serializers import codecs
 from faust.tables import TableManager
-from faust.transport.drivers.aiokafka import AIOKafkaConsumerThread, Consumer, Transport
+from faust.transport.drivers.aiokafka import (
+    AIOKafkaConsumerThread,
+    Consumer,
+    Transport,
+    credentials_to_aiokafka_auth,
+    server_list,
+)
 from faust.types import TP
 from yarl import URL
 
@@ -49,7 +56,6 @@ from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.settings import WorkerSettings
 
 from .faust_assignor import FailoverAssignor
-from .group_consumer import create_group_consumer
 from .group_offsets import GroupOffsets
 from .record_buffer import ConsumedRecord
 
@@ -71,6 +77,9 @@ _METADATA_MAX_AGE_MS = 5000
 """How soon a worker learns of added partitions."""
 
 _log = logging.getLogger("edgewater.worker")
+_MARGIN_S = 5.0
+"""How much longer a request may take than a rebalance, during which Kafka holds back its answer to a join."""
+_FETCH_WAIT_MS = 1500
 
 
 class RecordSink(Protocol):
@@ -106,7 +115,35 @@ class _DiscardingOffsetMap(dict[TP, "int | None"]):
 
 class _CountingThread(AIOKafkaConsumerThread):  # type: ignore[misc,unused-ignore]
     def _create_worker_consumer(self, transport: Any) -> Any:
-        return create_group_consumer(self.app, transport)
+        """Return a consumer that gives up on a node that has gone silent with its host.
+
+        Faust has one timeout for each request and for restoring partitions from the lake, which needs over a minute.
+        A single bootstrap server keeps that timeout, because it is one node or a hosted service on a slow link.
+        """
+        settings = self.app.conf
+        timeout_s = settings.broker_request_timeout
+        if len(transport.url) > 1:
+            timeout_s = settings.broker_rebalance_timeout + _MARGIN_S
+
+        return AIOKafkaConsumer(
+            bootstrap_servers=server_list(transport.url, transport.default_port),
+            client_id=settings.broker_client_id,
+            group_id=settings.id,
+            partition_assignment_strategy=[self.app.assignor],
+            request_timeout_ms=int(timeout_s * 1000),
+            session_timeout_ms=int(settings.broker_session_timeout * 1000),
+            heartbeat_interval_ms=int(settings.broker_heartbeat_interval * 1000),
+            rebalance_timeout_ms=int(settings.broker_rebalance_timeout * 1000),
+            max_poll_interval_ms=int(settings.broker_max_poll_interval * 1000),
+            metadata_max_age_ms=settings.consumer_metadata_max_age_ms,
+            connections_max_idle_ms=settings.consumer_connections_max_idle_ms,
+            enable_auto_commit=False,
+            auto_offset_reset=settings.consumer_auto_offset_reset,
+            max_partition_fetch_bytes=settings.consumer_max_fetch_size,
+            fetch_max_wait_ms=_FETCH_WAIT_MS,
+            check_crcs=settings.broker_check_crcs,
+            **credentials_to_aiokafka_auth(settings.broker_credentials, settings.ssl_context),
+        )
 
     def topic_partitions(self, topic: str) -> int | None:
         """Return the number of partitions. Faust's own method knows it only in the group's leader."""

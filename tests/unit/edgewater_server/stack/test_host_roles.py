@@ -30,6 +30,7 @@ from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
 from stream_jobs.worker.stack_start import EXISTING_LAKE_VARIABLE
+from tests.support.wait import DEADLINE_S
 
 DATA = Path("data")
 FILE = Path("plant.toml")
@@ -240,7 +241,7 @@ def test_copy_of_a_host_is_refused_only_while_a_broker_of_the_cluster_answers(tm
             server_context(tmp_path / "broker").wrap_socket(connection, server_side=True).close()
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
-        listener.settimeout(10)
+        listener.settimeout(DEADLINE_S)
         write_hosts("b", own_port=listener.getsockname()[1])
         pool.submit(greet, listener)
         with pytest.raises(StopError, match="host b already runs at"), start():
