@@ -288,5 +288,7 @@ class ControlLoop:
         return [*list_notices(self._targets.active.values()), *warnings]
 
     def stop_sending(self) -> None:
-        """Drop the attempts that have not started. This needs no lake."""
+        """Drop the attempts that have not started. This needs no lake, but leaves rows to store."""
+        for target in self._targets.active.values():
+            target.note_stop()
         self._sender.close()

@@ -164,6 +164,7 @@ class ControlSender:
         record, current = target.record, target.round
         assert record.wanted is not None, "such a target is not due"
         current.attempts += 1
+        current.value = record.wanted
         if current.started_s == math.inf and not record.is_settled:
             current.started_s = target.reports_from_s = steady_s
         current.sent_s = self._clock.monotonic_s()

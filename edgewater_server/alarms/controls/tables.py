@@ -133,6 +133,8 @@ class TargetRecord(msgspec.Struct, kw_only=True):
     is_settled: bool = False
     """Whether `wanted` was confirmed, or sent if nothing can confirm it. That ends the retries."""
     settled_s: float = 0.0
+    sent_s: float = 0.0
+    """When the attempts began, if the service was stopped before their confirmation."""
     waiting_since_s: float = 0.0
     is_changed_at_device: bool = False
     run: str = ""

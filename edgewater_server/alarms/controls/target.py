@@ -22,6 +22,7 @@ DEADLINE_S = 10.0
 """An attempt has no effect after this long."""
 RESTORED = "the lake was restored or rolled back"
 ENDED_FORCE = "an edit or a retirement ended an alarm that forced it"
+_UNCONFIRMED_MAX = 16
 
 
 @dataclass(slots=True, eq=False)
@@ -32,8 +33,10 @@ class Round:
     """
 
     started_s: float = math.inf
-    follows_unconfirmed: bool = False
-    """Whether the value before it was sent and never confirmed, so that its report may still be on its way."""
+    unconfirmed: tuple[Value, ...] = ()
+    """The earlier values that were sent and never confirmed, so that their reports may still be on their way."""
+    value: Value | None = None
+    """What its attempts have sent."""
     attempts: int = 0
     sent_s: float = -math.inf
     due_s: float = -math.inf
@@ -58,6 +61,16 @@ class Target:
     is_newly_paused: bool = False
     problem: tuple[str, str] = ("", "")
     """The cause and the text, which are empty if there is none."""
+
+    def __post_init__(self) -> None:
+        if self.record.sent_s and not self.record.is_settled:
+            self.round.started_s = self.reports_from_s = self.record.sent_s
+            self.round.value = self.record.wanted
+
+    def note_stop(self) -> None:
+        """Let a report that arrives during the stop confirm the value, unless an earlier value may follow it."""
+        if self.round.started_s < math.inf and not (self.record.is_settled or self.round.unconfirmed):
+            self.record.sent_s = self.round.started_s
 
     @property
     def key(self) -> TargetKey:
@@ -120,8 +133,11 @@ class Target:
     def clear_confirmation(self, now_s: float) -> None:
         """Have the wanted value sent until it is confirmed again."""
         record = self.record
-        was_sent = self.round.attempts > 0 or self.round.follows_unconfirmed
-        self.round = Round(follows_unconfirmed=was_sent and not record.is_settled)
+        unconfirmed = self.round.unconfirmed
+        if self.round.value is not None:
+            unconfirmed = (*unconfirmed[-_UNCONFIRMED_MAX:], self.round.value)
+        self.round = Round(unconfirmed=() if record.is_settled else unconfirmed)
+        record.sent_s = 0.0
         record.is_settled = record.is_changed_at_device = False
         record.run = ""
         # The wait goes on across values, or an alarm that comes and goes would hide a dead actuator.
@@ -175,7 +191,8 @@ class Target:
         if record.is_changed_at_device:
             return True
 
-        is_echo = self.round.follows_unconfirmed and arrived_s < self.round.started_s + DEADLINE_S
+        was_sent = any(confirms(self.control, earlier, value) for earlier in self.round.unconfirmed)
+        is_echo = was_sent and arrived_s < self.round.started_s + DEADLINE_S
         if record.source == Source.FORCE or is_echo:
             self.clear_confirmation(now_s)
             return True

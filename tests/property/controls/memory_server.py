@@ -118,6 +118,7 @@ class _Service:
         self._loop.send_due()
 
     def close(self) -> None:
+        self._loop.stop_sending()
         self._commit(everything=True)
         self.lake.is_stopped = True
 

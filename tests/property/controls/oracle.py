@@ -75,6 +75,8 @@ class TargetOracle:
         return beliefs
 
     def _apply_report(self, belief: Belief, at_s: float, value: Value) -> Belief:
+        if belief.hand not in (None, "off") and at_s > belief.hand_until_s:  # The person's value had lapsed by then.
+            belief = self._choose(belief._replace(hand=None))
         if value == belief.wanted:
             if at_s > belief.sent_s or belief.is_overridden:
                 return belief._replace(is_confirmed=True, is_overridden=False)

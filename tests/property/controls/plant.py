@@ -124,8 +124,15 @@ class Plant:
         future = Future[SendResult]()
 
         def respond(after_s: float, outcome: SendOutcome, reason: str = "") -> None:
-            run = str(device.run) if actuator.is_call and outcome == SendOutcome.DONE else ""
-            self._pending.append((self.now_s + after_s, lambda: future.set_result(SendResult(outcome, reason, run))))
+            def arrive(run: int = device.run) -> None:
+                if not actuator.is_call or outcome != SendOutcome.DONE:
+                    future.set_result(SendResult(outcome, reason))
+                elif device.run == run:
+                    future.set_result(SendResult(outcome, reason, str(run)))
+                else:  # A function that has not run cannot report a success.
+                    future.set_result(SendResult(SendOutcome.UNKNOWN, "no response"))
+
+            self._pending.append((self.now_s + after_s, arrive))
 
         def apply(run: int = device.run) -> None:
             if device.run == run:

@@ -56,6 +56,8 @@ SABOTAGES = {
     "local-switches-are-fought": _replace(78, _OTHER, "record.source == Source.FORCE", "True"),
     "a-crash-undoes-a-local-switch": _replace(78, f"{_TARGET}doubt", "not self.record.is_changed_at_device", "True"),
     "a-local-switch-ends-no-value": _replace(100, _OTHER, "record.hand != OFF"),
+    "any-early-report-is-an-echo": _replace(429, _OTHER, "confirms(self.control, earlier, value)", "True"),
+    "a-stop-forgets-the-attempts": _replace(636, f"{_TARGET}note_stop", "self.round.started_s < math.inf"),
     # Sending
     "attempts-overlap": _replace(0, _DUE, "target.key in self._attempts"),
     "unknown-outcomes-are-not-awaited": _replace(77, _DUE, "now_s < self._blocked_until_s.get(target.key, now_s)"),
