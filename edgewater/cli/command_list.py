@@ -110,7 +110,7 @@ EVERYDAY_GROUPS = {
 
 GROUPS = {
     "get started": ("init", "up", "check", "demo", "import", "query", "console"),
-    "monitor and troubleshoot": ("status", "devices", "alarms", "logs", "doctor", "dead-letters"),
+    "monitor and troubleshoot": ("status", "devices", "alarms", "controls", "logs", "doctor", "dead-letters"),
     "connect devices": ("functions", "agent", "enroll", "mapping", "gateway", "trace"),
     "deploy functions": ("deploy", "deployments", "config", "secrets", "login"),
     "process and store data": ("jobs", "lake", "imports", "dashboards", "backup", "restore", "migrate", "repair"),

@@ -81,6 +81,8 @@ def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredKafka]:
             follow_instructions(admin, instructions)
             for name, size in {TOPIC: 1_000_000, "alarms": 1_000_000, "sizes": 1_000_000, "small": 10_000}.items():
                 configs = {"max.message.bytes": str(size)}
+                if name == "sizes":  # LogProducer dates its records 1970, so retention could delete them at once.
+                    configs["message.timestamp.type"] = "LogAppendTime"
                 admin.create_topics({name: {"num_partitions": 4, "replication_factor": 1, "configs": configs}})
             for mechanism in ("SCRAM-SHA-256", "SCRAM-SHA-512"):
                 admin.alter_user_scram_credentials([UserScramCredentialUpsertion("anna", mechanism, PASSWORD)])

@@ -78,7 +78,7 @@ def test_up_exits_with_0_on_sigterm_while_its_services_start(tmp_path: Path) -> 
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("method", "message"), [("_start", "during startup"), ("_poll_address", "stopping")])
+@pytest.mark.parametrize(("method", "message"), [("_start", "during startup"), ("_poll_cluster", "stopping")])
 def test_up_stops_although_the_exception_of_a_signal_was_lost(method: str, message: str, tmp_path: Path) -> None:
     up = Product(tmp_path, "up", [sys.executable, "-c", _SWALLOWED_IN, method, str(tmp_path / "data")])
     assert up.start().wait() == 0

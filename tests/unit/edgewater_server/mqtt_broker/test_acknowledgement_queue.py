@@ -170,7 +170,7 @@ def test_status_is_written_during_a_slow_sync_and_reports_it(tmp_path, monkeypat
 
     async def scenario():
         broker = create_broker(tmp_path, mapping())
-        serving = asyncio.create_task(service._serve(None, broker))
+        serving = asyncio.create_task(service._serve(None, broker, None))
         await asyncio.to_thread(until, lambda: statuses, what="the start")
 
         with stall_syncs():
