@@ -67,7 +67,8 @@ _CONFIG = {"aws_conditional_put": "etag", "aws_disable_bulk_delete": "true"}
 _DELTALAKE_RETRIES = 10
 _DELETE_RETRY_S = 5
 """Deletes give up sooner than other operations, because they come in long runs and a missed file is deleted later."""
-_PROBES = 8
+_PROBES = 4
+"""SeaweedFS answers each further racing put up to 5 s later, so more of them could exceed the request's timeout."""
 _LISTED_AFTER_MAX = 1000
 _ERRORS = (exceptions.BaseError, OSError)
 
@@ -116,12 +117,15 @@ class ObjectStorage:
         """
         path = f"{paths.STAGING}/{paths.new_id()}"
         try:
+            # A new SeaweedFS takes about 15 s for its first write. With the race, that would exceed the timeout.
+            self.create(path, b"first", "lake.probe")
+            overwrote = self.create(path, b"again", "lake.probe")
+            self.delete(path)
             with ThreadPoolExecutor(_PROBES, "lake-probe") as executor:
                 # A lost response makes the winner look like a loser, so zero winners is acceptable.
                 winners = sum(
                     executor.map(lambda number: self.create(path, b"%d" % number, "lake.probe"), range(_PROBES))
                 )
-                overwrote = self.create(path, b"again", "lake.probe")
         except BaseException:
             with suppress(RetryError, StopError):  # The put's error is the one to report.
                 self.delete(path)
@@ -131,7 +135,7 @@ class ObjectStorage:
         if winners > 1 or overwrote:
             raise StopError(
                 f"{self._address} at {self._address.server} cannot hold a lake: it took {winners + overwrote} of "
-                f"{_PROBES + 1} puts of one object with If-None-Match: *, and may take one; "
+                f"{_PROBES + 1} puts with If-None-Match: *, and may take one; "
                 "use a store that knows conditional puts"
             )
 

@@ -250,7 +250,7 @@ def test_store_that_ignores_if_none_match_is_rejected_and_left_empty(
 ) -> None:
     proxy.faults.conditions = False
     with pytest.raises(
-        StopError, match=r"cannot hold a lake: it took 9 of 9 puts .* use a store that knows conditional"
+        StopError, match=r"cannot hold a lake: it took 5 of 5 puts .* use a store that knows conditional"
     ):
         lake.open(place, create=True)
     assert b"<Key>" not in store.list_bucket(_bucket(request))
