@@ -127,6 +127,11 @@ def lose_and_restore_the_first_host(cluster: HostCluster, operator: Operator) ->
     wait_for_new_rows(cluster, "pump-1", "old", "door")
 
 
+def read_agent_version(cluster: HostCluster, device: str) -> str:
+    entries = cluster.read_status("b")["devices"]["devices"]
+    return next(entry["agent_version"] for entry in entries if entry["device"] == device)
+
+
 def test_lived_project_grows_to_three_hosts_and_survives_their_losses(tmp_path: Path) -> None:
     release = released_program(RELEASE_WITHOUT_STANDBYS)
     with host_cluster(tmp_path) as cluster:
@@ -148,6 +153,7 @@ def test_lived_project_grows_to_three_hosts_and_survives_their_losses(tmp_path: 
         check_each_row_once(cluster)
         assert cluster.devices["meter"].is_refused
         assert all(agent.program.process.poll() is None for agent in agents)
-        versions = {entry["device"]: entry["agent_version"] for entry in cluster.read_status("b")["devices"]["devices"]}
-        assert versions["old"].startswith("0.7.")
+        # A bridge that has just taken over the device learns its version from the next report.
+        version = until(lambda: read_agent_version(cluster, "old"), what="the old agent's report", poll_s=2)
+        assert version.startswith("0.7.")
         cluster.wait_for_problems("b")
