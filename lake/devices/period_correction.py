@@ -368,7 +368,7 @@ def _check_values(selected: Sequence[SelectedSeries], correction: Correction) ->
                 )
             if series.texts and abs(value) >= _EXACT_INTEGER_MAX:
                 raise RejectError(
-                    f"{series.label} has integers as large as {value:g}, whose exact digits in {READINGS_TEXT} would "
+                    f"{series.label} has integers as large as {value:.0f}, whose exact digits in {READINGS_TEXT} would "
                     "no longer match; change both tables in a transaction of your own"
                 )
 

@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.system.zone_rules import load_zone
+from edgewater.text.numbers import format_number
 from edgewater.text.tables import escape_text
 from lake.output.value_summaries import summarize_column
 
@@ -331,6 +332,6 @@ def _format_cell(value: Any, characters_max: int | None) -> str:
     if value is None:
         return ""
     if isinstance(value, float):
-        return f"{value:.{_DIGITS}g}"
+        return format_number(value, digits=_DIGITS)
     text = json.dumps(value, default=str) if isinstance(value, list | dict | bool) else str(value)
     return escape_text(text[:characters_max])

@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from edgewater.system.zone_rules import load_zone
+from edgewater.text.numbers import format_pair
 from edgewater.text.tables import display_width, escape_text, pad_to_width, truncate_to_width
 from lake.output.output_formats import format_cells, is_number
 from lake.output.terminal_plots import render_bar_chart, render_column_chart
@@ -156,7 +157,7 @@ def _render_series(series: _Series, width: int, ascii_only: bool) -> list[str]:
     if not values:
         return ["(no values)"]
 
-    y_labels = [f"{value:.6g}" for value in (min(values), max(values))]
+    y_labels = format_pair(max(values), min(values))
     plot_width = max(1, width - max(map(len, y_labels)) - 2)
     if series.x_values is None:
         return render_column_chart(values, width=plot_width, ascii_only=ascii_only)
@@ -216,7 +217,7 @@ def _format_axis_labels(x_values: Any) -> tuple[str, str]:
     """Return labels for the first and the last x value."""
     if not pa.types.is_timestamp(x_values.type):
         first, last = x_values[0].as_py(), x_values[-1].as_py()
-        return _format_number(first), _format_number(last)
+        return format_pair(first, last) if isinstance(first, float) else (str(first), str(last))
     naive = x_values.cast(pa.timestamp("us"))
     if x_values.type.tz not in (None, "UTC"):
         ends = [_to_local_time(value.value, x_values.type.tz) for value in (naive[0], naive[-1])]
@@ -234,7 +235,3 @@ def _to_local_time(time_us: int, timezone: str) -> int:
     except (OverflowError, ValueError):
         return time_us  # As in tables, a time outside the years 1 to 9999 stays in UTC.
     return time_us + offset // timedelta(microseconds=1)
-
-
-def _format_number(value: Any) -> str:
-    return f"{value:.6g}" if isinstance(value, float) else str(value)

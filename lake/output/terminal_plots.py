@@ -9,6 +9,7 @@ import itertools
 import math
 from collections.abc import Sequence
 
+from edgewater.text.numbers import format_number, format_pair
 from edgewater.text.tables import display_width
 
 __all__ = ["render_bar_chart", "render_column_chart"]
@@ -50,7 +51,7 @@ def render_column_chart(
     # A level is a bar's height in eighths of a line. The lowest value gets one, so that it differs from a blank.
     levels = [0 if value is None else max(1, round((value / 2 - low / 2) / span * height * 8)) for value in bars]
 
-    top, bottom = f"{high:.6g}{unit}", f"{low:.6g}{unit}"
+    top, bottom = (text + unit for text in format_pair(high, low))
     margin = max(len(top), len(bottom))
     glyphs = _ASCII if ascii_only else _EIGHTHS
     lines = []
@@ -71,7 +72,7 @@ def render_bar_chart(
 ) -> list[str]:
     """Draw a horizontal bar from zero for each value. All `values` must be finite, and all `labels` equally wide."""
     highest = max((abs(value) for value in values), default=0.0) or 1.0
-    numbers = [f"{value:.6g}" for value in values]
+    numbers = [format_number(value) for value in values]
     bar_width = max(1, width - max(map(display_width, labels), default=0) - max(map(len, numbers), default=0) - 3)
     lines = []
     for label, value, number in zip(labels, values, numbers, strict=True):

@@ -89,4 +89,5 @@ def _sample_rows(path: Path, plan: Plan | None) -> Iterator[tuple[str, ...]]:
     for part in batch.numbers[:1] if batch is not None else []:
         device = () if part.device is None else (part.device,)
         for index in range(min(_SAMPLE_ROWS, len(part.ts_us))):
-            yield format_timestamp(part.ts_us[index]), *device, part.names[part.codes[index]], f"{part.values[index]:g}"
+            value = f"{part.values[index]:.15g}"
+            yield format_timestamp(part.ts_us[index]), *device, part.names[part.codes[index]], value

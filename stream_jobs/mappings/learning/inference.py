@@ -178,7 +178,7 @@ def _preview_topics(table: Keys, samples: Sequence[Sample], now_us: int) -> dict
 def _describe_reading(row: Row) -> str:
     if isinstance(row.value, str):
         return f"{row.name} = {row.value[:40]}"
-    return f"{row.name} = {row.value:g}"
+    return f"{row.name} = {row.value:.15g}"
 
 
 def _describe_rows(rows: Sequence[Row], devices: int) -> str:
