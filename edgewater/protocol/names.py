@@ -22,15 +22,18 @@ __all__ = [
     "check_function",
     "check_stream",
     "child_device",
+    "decode_device_name",
     "describe_name_hazard",
     "epoch_created_s",
     "get_gateway",
+    "label_device",
     "new_epoch",
     "sanitize_device_name",
 ]
 
 CHILD_SEPARATOR = "~"
 
+_PUNYCODE_PREFIX = "xn--"
 _DEVICE = re.compile(rf"[A-Za-z0-9_.-]{{1,{limits.DEVICE_ID_CHARACTERS_MAX}}}\Z")
 _NOT_IN_A_DEVICE = re.compile(r"[^A-Za-z0-9_.-]")
 _ASCII_NOT_IN_A_DEVICE = re.compile(r"[\x00-\x2c/\x3a-@\x5b-^`\x7b-\x7f]")
@@ -108,9 +111,37 @@ def sanitize_device_name(text: str) -> str:
     """
     if _OTHER_SCRIPT.search(text):
         text = _ASCII_NOT_IN_A_DEVICE.sub("-", text[: limits.DEVICE_ID_CHARACTERS_MAX])
-        text = "xn--" + text.encode("punycode").decode("ascii")
+        text = _PUNYCODE_PREFIX + text.encode("punycode").decode("ascii")
     name = _NOT_IN_A_DEVICE.sub("-", text)[: limits.DEVICE_ID_CHARACTERS_MAX] or "device"
     return name.replace(".", "-") if name in (".", "..") else name
+
+
+def decode_device_name(device: str) -> str:
+    """Return the name that `sanitize_device_name()` has encoded as Punycode in this id, or "" if there is none."""
+    if _PUNYCODE_PREFIX not in device:
+        return ""
+    name = CHILD_SEPARATOR.join(map(_decode_part, device.split(CHILD_SEPARATOR)))
+    return "" if name == device else name
+
+
+def _decode_part(part: str) -> str:
+    # An id of the greatest length may have been cut, and would then decode to a name with letters missing.
+    if not part.startswith(_PUNYCODE_PREFIX) or len(part) >= limits.DEVICE_ID_CHARACTERS_MAX:
+        return part
+    try:
+        name = part.removeprefix(_PUNYCODE_PREFIX).encode("ascii").decode("punycode")
+    except UnicodeError:
+        return part
+    # Without the way back, `xn--pump-1-` could pose as `pump-1`.
+    return name if name.isprintable() and sanitize_device_name(name) == part else part
+
+
+def label_device(device: str, registered_name: str | None = None) -> str:
+    """Return a device's name in the registry, or else its id. An id in Punycode follows the name that it encodes."""
+    if registered_name:
+        return registered_name
+    name = decode_device_name(device)
+    return f"{name} ({device})" if name else device
 
 
 def describe_name_hazard(text: str) -> str:

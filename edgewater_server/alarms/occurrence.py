@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
 
+from edgewater.protocol.names import label_device
+from edgewater.text.numbers import choose_digits, format_exact, format_number, format_pair
 from edgewater.text.tables import escape_text
 from edgewater_server.alarms.definition.config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 from lake.devices.reading_settings import get_reading_setting
@@ -71,17 +73,19 @@ class Occurrence:
 
         `details` holds the device's registry values.
         """
+        unit = get_reading_setting(details, self.alarm.stream, self.reading, "unit")
+        value, bound = self._format_numbers(choose_digits(self.reading, unit))
         fields = {
             **{name: "" for name in FIELD.findall(self.alarm.text) if name.startswith("label.")},
             **details,
-            "name": details.get("name") or self.device,
+            "name": label_device(self.device, details.get("name")),
             "device": self.device,
             "reading": self.reading,
             "site": self.site or details.get("site", ""),
             "since": format_alarm_time(self.since, zone),
-            "value": _format_number(self.value),
-            "bound": _format_number(self.bound),
-            "unit": get_reading_setting(details, self.alarm.stream, self.reading, "unit"),
+            "value": value,
+            "bound": bound,
+            "unit": unit,
             **self.more,
         }
         headline, subject = self._choose_templates(has_unit=bool(fields["unit"]))
@@ -90,6 +94,17 @@ class Occurrence:
         sanitize = _sanitize_problem if self.alarm.kind == RuleKind.PROBLEM else sanitize_field
         text = critical + fill_template(headline, fields, sanitize).strip()
         return text, fill_template(subject, fields, sanitize).strip()
+
+    def _format_numbers(self, digits: int) -> tuple[str, str]:
+        """Return the value and the bound, with enough digits to show why the alarm was raised."""
+        if self.value is None:
+            return "", "" if self.bound is None else format_number(self.bound, digits=digits)
+        if self.bound is None:
+            states = [state for state in self.alarm.equals if not isinstance(state, str)]
+            return format_number(self.value, states, digits), ""
+        if self.alarm.kind == RuleKind.THRESHOLD:  # Its bound is as a user wrote it, whereas a query's is computed.
+            return format_number(self.value, [self.bound], digits), format_exact(self.bound)
+        return format_pair(self.value, self.bound, digits)
 
     def _choose_templates(self, *, has_unit: bool) -> tuple[str, str]:
         """Return the templates of the first text and of the subject."""
@@ -130,7 +145,3 @@ def format_end(subject: str, since: datetime, until: datetime, zone: tzinfo | No
 def _sanitize_problem(text: str) -> str:
     """Keep more of a problem than of other fields, because the error and its remedy come last."""
     return escape_text(text)[:_PROBLEM_CHARACTERS_MAX]
-
-
-def _format_number(value: float | None) -> str:
-    return "" if value is None else f"{value:g}"

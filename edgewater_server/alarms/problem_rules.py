@@ -21,7 +21,7 @@ from datetime import UTC, datetime, timedelta
 import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater.protocol.names import get_gateway
+from edgewater.protocol.names import get_gateway, label_device
 from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
@@ -360,7 +360,7 @@ def _describe_problems(problems: list[Condition]) -> str:
     others = [problem for problem in problems if problem.cause != "silent"]
     parts = []
     if silent:
-        names = ", ".join(problem.device for problem in silent[:_NAMED_MAX])
+        names = ", ".join(label_device(problem.device) for problem in silent[:_NAMED_MAX])
         more = ", ..." if len(silent) > _NAMED_MAX else ""
         verb = "is" if len(silent) == 1 else "are"
         parts.append(f"{count_of(len(silent), 'device')} {verb} silent ({names}{more})")

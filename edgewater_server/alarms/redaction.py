@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from edgewater.protocol.names import label_device
 from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 
@@ -27,9 +28,9 @@ def redact_alarm(row: Mapping[str, Any]) -> dict[str, Any]:
 
     if row["kind"] not in (RuleKind.THRESHOLD, RuleKind.NO_DATA):
         # A query can return anything, and a problem names all the devices on which it began together.
-        text = f"{row['device']}: {row['rule']}"
+        text = f"{label_device(row['device'] or '')}: {row['rule']}"
     elif is_bus_alarm(row["device"], row["reading"] or ""):
-        text = f"{row['device']}: devices behind it are silent"
+        text = f"{label_device(row['device'] or '')}: devices behind it are silent"
     else:
         return alarm | {column: row.get(column) for column in _DETAIL_COLUMNS}
     return alarm | {"text": text, "subject": text, "reading": ""}

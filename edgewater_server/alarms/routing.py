@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from edgewater.errors import quote_value
-from edgewater.protocol.names import get_gateway
+from edgewater.protocol.names import get_gateway, label_device
 from edgewater.settings.unmatched_names import list_examples
 from edgewater.text.plurals import count_of
 from edgewater_server.alarms.definition.config import AlarmConfig
@@ -123,7 +123,7 @@ class AlarmRouter:
         return children
 
     def _name_devices(self, devices: list[str]) -> dict[str, str]:
-        return {device: sanitize_field(self._details(device).get("name") or device) for device in devices}
+        return {device: sanitize_field(label_device(device, self._details(device).get("name"))) for device in devices}
 
 
 def describe_devices(names: Sequence[str], reading: str, state: str) -> str:

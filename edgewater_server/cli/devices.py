@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.cli.parser import Parser
+from edgewater.protocol.names import decode_device_name
 from edgewater.text.escaping import escape_text
 from edgewater_server.cli.device_correction import add_correction_command
 from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
@@ -153,7 +154,7 @@ def _format_cells(device: ListedDevice, now_s: float) -> dict[str, str]:
 
     return {
         "DEVICE": escape_text(device["device"]),
-        "NAME": escape_text(details.get("name", "")),
+        "NAME": escape_text(details.get("name") or decode_device_name(device["device"])),
         "SITE": escape_text(details.get("site", "")),
         "AGENT": escape_text(device.get("agent_version", "")),
         "SEEN": seen,

@@ -6,6 +6,7 @@ from collections import defaultdict
 from typing import Any
 
 from edgewater.protocol.fixed_phrases import get_stuck_function
+from edgewater.protocol.names import label_device
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.conditions import LOSS_REPORT_S, Condition, make_warning
 from edgewater.status.ingest import DevicesStatus
@@ -28,7 +29,7 @@ def list_stuck_call_warnings(section: DeviceSection) -> list[Condition]:
     warnings = []
     for function in sorted(by_function)[:WARNINGS_MAX]:
         first = min(by_function[function], key=lambda device: device["device"])
-        text = f"device {first['device']}: function {first['stuck_call']}"
+        text = f"device {label_device(first['device'])}: function {first['stuck_call']}"
         warnings.append(make_warning(first["part"], "function", function, text, "alert"))
     if section["with_stuck_call"] > len(warnings):
         text = f"a function does not return on {count_of(section['with_stuck_call'], 'device')}: edgewater devices"
@@ -46,7 +47,7 @@ def list_drop_warnings(devices: list[DeviceStats], now_s: float) -> list[Conditi
 
         # The count starts again with the agent.
         rows = count_of(device["rows_dropped"], "row") if device["rows_dropped"] else "rows"
-        text = f"device {name} has dropped {rows} from its spool; see the table `skipped`"
+        text = f"device {label_device(name)} has dropped {rows} from its spool; see the table `skipped`"
         details: dict[str, Any] = {"cause": "dropped", "device": name, "since": dropped_at, "is_single_loss": True}
         warnings.append(make_warning(device["part"], "device", name, text, "alert", **details))
     return sorted(warnings, key=lambda warning: warning.name)

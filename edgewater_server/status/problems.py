@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from edgewater.protocol.names import label_device
 from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
@@ -65,8 +66,9 @@ def _drop_repetitions(problems: list[Condition], document: StatusReport) -> list
 
 def _make_device_problem(device: DeviceStats, text: str, cause: str, since: float | None) -> Condition:
     name = device["device"]
+    subject = f"device {label_device(name)}"
     return Condition(
-        device["part"], f"device {name}", text, cause, kind="device", name=name, since=since, device=name, mild=True
+        device["part"], subject, text, cause, kind="device", name=name, since=since, device=name, mild=True
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
+from edgewater.protocol.names import label_device
 from edgewater.status.notices import Notice
 from edgewater.status.services import ControlProblem
 from edgewater.text.units import format_duration
@@ -96,12 +97,13 @@ def list_notices(targets: Iterable[Target]) -> Iterator[Notice]:
     offs, changed, unchecked = (defaultdict[str, list[str]](list) for _ in range(3))
     for target in targets:
         record = target.record
+        device = label_device(record.device)
         if record.hand == OFF:
-            offs[record.control].append(f"{record.device} (by {sanitize_field(record.user)})")
+            offs[record.control].append(f"{device} (by {sanitize_field(record.user)})")
         if record.state == State.CHANGED:
-            changed[record.control].append(f"{record.device} (wanted {format_value(record.wanted)})")
+            changed[record.control].append(f"{device} (wanted {format_value(record.wanted)})")
         if record.state == State.CONFIRMED and target.round.check_error:
-            unchecked[record.control].append(f"{record.device} ({target.round.check_error})")
+            unchecked[record.control].append(f"{device} ({target.round.check_error})")
 
     for name, items in offs.items():
         text = f"control {name} stays off until somebody chooses On or Auto: {_join(items)}"

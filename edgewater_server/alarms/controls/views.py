@@ -6,6 +6,7 @@ from datetime import datetime, tzinfo
 
 import msgspec
 
+from edgewater.protocol.names import label_device
 from edgewater.text.units import format_duration
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
@@ -117,7 +118,7 @@ def _describe_source(view: ControlView, now: datetime, zone: tzinfo | None) -> s
 
     alarm = f'the alarm "{view.rule}"' if view.rule else "an alarm"
     if view.rule_device not in ("", view.device):
-        alarm += f" of {view.rule_device}"
+        alarm += f" of {label_device(view.rule_device)}"
     return f"forced by {alarm}" if view.source == Source.FORCE else f"by {alarm}"
 
 

@@ -12,6 +12,7 @@ from edgewater.protocol.reading_values import NO_READING, to_reading_value
 from edgewater.protocol.streams import READINGS
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
+from edgewater.text.numbers import format_exact, format_number
 from edgewater.text.units import format_duration
 from lake.snapshots.saved_queries import parse_query
 from lake.tables.sql_quoting import quote_identifier
@@ -210,7 +211,8 @@ def _parse_end_value(table: TomlTable, limit: _Limit, threshold: float | None) -
     if limit.key not in table:
         table.fail(f"{key} needs {limit.key}", key)
     if threshold is not None and (clears_at - threshold) * limit.direction > 0:
-        table.fail(f"{key} = {clears_at:g} is beyond the limit {threshold:g}: the alarm would clear too early", key)
+        conflict = f"{key} = {format_exact(clears_at)} is beyond the limit {format_exact(threshold)}"
+        table.fail(f"{conflict}: the alarm would clear too early", key)
     return clears_at
 
 
@@ -231,7 +233,7 @@ def _parse_no_data_condition(table: TomlTable) -> dict[str, Any]:
         description = "silent for longer than usual"
     else:
         silent_s = parse_seconds(table, "silent")
-        description = f"silent for {silent_s:g} s"
+        description = f"silent for {format_number(silent_s)} s"
     if table.text("reading"):
         description = f"{_describe_reading(table)} {description}"
 
@@ -285,7 +287,7 @@ def _parse_change_condition(table: TomlTable, *, rises: bool) -> dict[str, Any]:
     if not (0 < within_s <= _WITHIN_S_MAX and 0 <= amount < math.inf):
         table.fail(f'write {key} = 5 and within = "10m" (at most one hour)', key)
 
-    description = f"{key} by more than {amount:g} within {table.text('within')}"
+    description = f"{key} by more than {format_exact(amount)} within {table.text('within')}"
     default_text = f"{{name}}: {{reading}} {description}, to {{value}} {{unit}}"
     return {
         "kind": RuleKind.QUERY,

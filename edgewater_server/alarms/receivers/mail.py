@@ -13,6 +13,7 @@ from email.utils import format_datetime
 from zoneinfo import ZoneInfo
 
 from edgewater.errors import StopError
+from edgewater.protocol.names import label_device
 from edgewater.system.zone_rules import load_zone
 from edgewater_server.alarms.definition.config_types import Receiver, sanitize_field
 from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
@@ -88,7 +89,7 @@ def _describe_alarm(fields: Mapping[str, str], timezone: str) -> str:
     facts = {
         "rule": fields["alarm"],
         "severity": fields["severity"],
-        "device": f"{fields['name']} ({fields['device']})" if has_name else fields["device"],
+        "device": f"{fields['name']} ({fields['device']})" if has_name else label_device(fields["device"]),
         "site": fields["site"],
         "started": _format_time(fields["since"], zone),
         "ended": _format_time(fields["until"], zone),

@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
-from edgewater.protocol.names import get_gateway
+from edgewater.protocol.names import get_gateway, label_device
 from edgewater_server.alarms.definition.config_types import AlarmRule
 from edgewater_server.alarms.occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 
@@ -123,5 +123,6 @@ def _describe_bus(gateway: str, first: Occurrence, names: list[str]) -> Occurren
         subject = "{count} devices behind it are silent"
 
     rule = replace(first.alarm, text=f"{{name}}: {subject} ({{examples}}, ...)")
-    fields = {"watched": first.reading, "count": str(len(names)), "examples": ", ".join(names[:_NAMED_MAX])}
+    examples = ", ".join(map(label_device, names[:_NAMED_MAX]))
+    fields = {"watched": first.reading, "count": str(len(names)), "examples": examples}
     return replace(first, alarm=rule, device=gateway, reading=first.device, more=fields, silent_children=tuple(names))

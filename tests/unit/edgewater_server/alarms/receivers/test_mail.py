@@ -166,3 +166,9 @@ def test_only_the_answer_to_the_final_dot_may_take_two_minutes(tmp_path, box, mo
 def test_lost_connection_leaves_a_mail_unconfirmed_only_after_its_content(tmp_path, answers, error) -> None:
     with scripted_server(*answers) as address, pytest.raises(error):
         send(load_receiver(tmp_path, settings(address)), message())
+
+
+@pytest.mark.parametrize(("name", "shown"), [("xn--m0a4erai5c", "Кухня"), ("Kitchen", "Kitchen")])
+def test_mail_has_a_name_beside_an_id_in_punycode(tmp_path, box, name, shown) -> None:
+    send(load_receiver(tmp_path, settings(box.address)), message(number="1", device="xn--m0a4erai5c", name=name))
+    assert f"  device: {shown} (xn--m0a4erai5c)" in box.mails[0].get_content().splitlines()
