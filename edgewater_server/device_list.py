@@ -33,6 +33,8 @@ class ListedDevice(TypedDict):
     """For the console only: "alarm" if open alarms are all the trouble, or "function" if a function fails."""
     more_readings: NotRequired[int]
     """The number of names that the console has left out of `readings`."""
+    decoded_name: NotRequired[str]
+    """For the console only: the name that an id in Punycode encodes."""
     agent_version: NotRequired[str]
     register: NotRequired[Mapping[str, str]]
 

@@ -4,6 +4,7 @@ import { makeCellFormat, parseNumber } from "../../edgewater_server/console/stat
 import { getDialRange } from "../../edgewater_server/console/static/pages/dashboard/panels/dial.js";
 import {
   formatDuration,
+  formatQuantity,
   formatRate,
   formatTicks,
   formatValue,
@@ -38,6 +39,27 @@ test("a value stays within half a thousandth, and on its side of zero and of a n
       assert.equal(Math.sign(shown - limit), Math.sign(value - limit), `${value} beside ${limit}`);
     }
   }
+});
+
+test("a latitude or longitude keeps six decimals, and other readings do not", () => {
+  for (const name of ["lat", "Latitude", "gps.lon", "start_lng", "gpsLat", "lat1", "long", "longitude (deg)"]) {
+    assert.equal(formatValue(48.137154, [], name), "48.137154", name);
+  }
+  for (const name of ["", "temperature", "latency", "lat_ms", "plate", "salon", "long_press"]) {
+    assert.equal(formatValue(48.137154, [], name), "48.14", name);
+  }
+  assert.equal(formatValue(-122.41941569, [], "lon"), "-122.419416");
+  assert.equal(formatValue(-0.1275862, [], "lon"), "-0.127586");
+  assert.equal(formatQuantity(48.137154, "°N", [], "breite"), "48.137154");
+  assert.equal(formatQuantity(48.137154, "°C", [], "breite"), "48.14");
+
+  const result = { columns: [{ name: "end_lat", number: true }], rows: [["48.137154"]] };
+  assert.equal(makeCellFormat(result, 0, "UTC")("48.137154"), "48.137154");
+});
+
+test("a value that differs from its limit only in the last digit does not look equal to it", () => {
+  assert.equal(formatValue(0.1 + 0.2, [0.3]), "0.30000000000000004");
+  assert.equal(formatValue(2.9999999999999996), "3");
 });
 
 test("ticks differ from each other, and have the same number of decimals", () => {

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from edgewater.protocol.names import label_device
 from edgewater_server.console.monitoring.delays import NOT_RUNNING, Delay
 from edgewater_server.console.monitoring.overview import ALARMS_SHOWN, EmptyOverview, Overview, OverviewProblem
 from edgewater_server.device_list import ListedDevice
@@ -41,7 +42,7 @@ def build_limited_overview(
 def _describe_problem(device: ListedDevice) -> OverviewProblem:
     return {
         "level": "warn",
-        "title": device.get("register", {}).get("name") or device["device"],
+        "title": label_device(device["device"], device.get("register", {}).get("name")),
         "text": device["trouble"],
         "device": device["device"],
         "job": False,

@@ -11,6 +11,7 @@ from functools import cache, cached_property
 from typing import Any
 
 from edgewater.errors import quote_value
+from edgewater.protocol.names import label_device
 from edgewater_server.console.devices.device_history import parse_limit
 from edgewater_server.console.devices.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
@@ -111,8 +112,8 @@ class Fleet:
     def get_label(self, device: str) -> str:
         """Return the device's name in the registry, or else its id. A shared name is followed by the site or the id."""
         if device not in self._registry or not self._is_visible(device):
-            return device
-        return self._namesake_labels.get(device) or self._registry[device].values.get("name", device)
+            return label_device(device)
+        return self._namesake_labels.get(device) or label_device(device, self._registry[device].values.get("name"))
 
     @cached_property
     def _namesake_labels(self) -> dict[str, str]:

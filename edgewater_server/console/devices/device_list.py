@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple, TypedDict
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
+from edgewater.protocol.names import decode_device_name
 from edgewater_server.device_list import ListedDevice, device_list
 from edgewater_server.status.device_stats import collect_all_devices
 from edgewater_server.status.reader import observe_stack
@@ -105,10 +106,10 @@ class DeviceListCache:
             if cached is None or started_s >= cached.until_s:
                 stats = collect_all_devices(observe_stack(self._directory))
                 devices, since = device_list(self._directory, live_devices=stats)
-                texts = [
-                    " ".join([device["device"], *device["readings"], *device.get("register", {}).values()]).casefold()
-                    for device in devices
-                ]
+                for device in devices:
+                    if decoded_name := decode_device_name(device["device"]):
+                        device["decoded_name"] = decoded_name
+                texts = [_build_search_text(device) for device in devices]
                 ended_s = time.monotonic()
                 cached = self._cached = _CachedDeviceList(
                     {device["device"]: device for device in devices},
@@ -190,6 +191,11 @@ def _get_visible_device(cached: _CachedDeviceList, name: str, visible: frozenset
     return device
 
 
+def _build_search_text(device: ListedDevice) -> str:
+    names = [device["device"], device.get("decoded_name", ""), *device["readings"]]
+    return " ".join([*names, *device.get("register", {}).values()]).casefold()
+
+
 def _match_devices(cached: _CachedDeviceList, words: list[str], visible: frozenset[str] | None) -> list[ListedDevice]:
     matches = []
     for name, search_text in zip(cached.devices, cached.texts, strict=True):
@@ -201,7 +207,8 @@ def _match_devices(cached: _CachedDeviceList, words: list[str], visible: frozens
 def _make_sort_key(device: ListedDevice, sort: str) -> tuple[bool, str, str, str]:
     values = {} if sort == "id" else device.get("register", {})
     site = values.get("site", "") if sort == "site" else ""
-    name = values.get("name") or device["device"]
+    decoded_name = None if sort == "id" else device.get("decoded_name")
+    name = values.get("name") or decoded_name or device["device"]
     return not site, _pad_numbers(site), _pad_numbers(name), device["device"]
 
 

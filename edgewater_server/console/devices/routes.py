@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.names import decode_device_name, label_device
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.query_params import get_number_param
 
@@ -132,6 +133,8 @@ class DeviceRoutes:
         if "named" in request.params:
             values = make_metadata_lookup(read_registry(snapshot, name))(name)
             chart = {**chart, **{key: values[key] for key in ("name", "site") if key in values}}
+            if decode_device_name(name):
+                chart["name"] = label_device(name, values.get("name"))
 
         units = self._devices.get_units(name)
         return {**chart, "units": units} if units else chart

@@ -100,6 +100,7 @@ declare namespace Api {
     rows: number;
     readings: string[];
     more_readings?: number;
+    decoded_name?: string;
     silent: boolean;
     trouble: string;
     trouble_cause?: "alarm" | "function";

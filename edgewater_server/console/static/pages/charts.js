@@ -51,9 +51,10 @@ function nameReading({ device, name }) {
  * @param {Api.ListedDevice} device
  * @returns {Offer[]}
  */
-function listOffers({ device, readings, register = {} }) {
+function listOffers({ device, readings, register = {}, decoded_name: decodedName }) {
   const details = [register.site, device].filter(Boolean).join(", ");
-  const label = register.name ? `${register.name} (${details})` : device;
+  const deviceName = register.name || decodedName;
+  const label = deviceName ? `${deviceName} (${details})` : device;
   return readings.map((name) => ({ device, name, text: `${label}: ${name}` }));
 }
 
@@ -121,16 +122,16 @@ function buildColumns(cursorAt, onRemove) {
     {
       heading: "At the cursor",
       isNumber: true,
-      cell: ({ line }) => cursorAt && formatValue(getValueAt(line, cursorAt)),
+      cell: ({ line, name }) => cursorAt && formatValue(getValueAt(line, cursorAt), [], name),
     },
     {
       heading: "Mean",
       slot: "bottom-left",
       isNumber: true,
-      cell: ({ total }) => [onPhone("mean "), formatValue(mean(total))],
+      cell: ({ total, name }) => [onPhone("mean "), formatValue(mean(total), [], name)],
     },
-    { heading: "Lowest", isNumber: true, cell: ({ total }) => formatValue(total.min[0]) },
-    { heading: "Highest", isNumber: true, cell: ({ total }) => formatValue(total.max[0]) },
+    { heading: "Lowest", isNumber: true, cell: ({ total, name }) => formatValue(total.min[0], [], name) },
+    { heading: "Highest", isNumber: true, cell: ({ total, name }) => formatValue(total.max[0], [], name) },
     {
       heading: "Values",
       slot: "bottom-right",

@@ -9,7 +9,17 @@ import { countOf, formatDuration, formatFixed } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { html, useMemo, useState } from "../shared/preact.js";
 import { Table } from "../shared/table.js";
-import { Age, deviceLink, joinWith, mark, onPhone, safeText, soft, valueWithUnit } from "../shared/text.js";
+import {
+  Age,
+  deviceLink,
+  joinWith,
+  labelListedDevice,
+  mark,
+  onPhone,
+  safeText,
+  soft,
+  valueWithUnit,
+} from "../shared/text.js";
 import { formatAgo, formatDate } from "../shared/time.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 
@@ -42,7 +52,8 @@ function lastValues({ device, readings, more_readings, register }, values, query
   const names = [...new Set(readings.includes(query) ? [query, ...readings] : readings)];
   const shown = names.slice(0, READINGS_SHOWN).map((name) => {
     const latest = known.get(name);
-    const value = latest && html` ${valueWithUnit(latest.value, register?.[`${name}.unit`])}<${Age} at=${latest.at} />`;
+    const unit = register?.[`${name}.unit`];
+    const value = latest && html` ${valueWithUnit(latest.value, unit, [], name)}<${Age} at=${latest.at} />`;
     return html`<span class="last-value">${soft(safeText(name))}${value}</span>`;
   });
   const hidden = names.length - shown.length + (more_readings ?? 0);
@@ -60,9 +71,9 @@ function buildColumns(values, query) {
     {
       heading: "Device",
       slot: "top-left",
-      cell: ({ device, register }) => [
-        deviceLink(device, register?.name),
-        register?.site && soft([" ", safeText(register.site)]),
+      cell: (entry) => [
+        deviceLink(entry.device, labelListedDevice(entry)),
+        entry.register?.site && soft([" ", safeText(entry.register.site)]),
       ],
     },
     { heading: "State", slot: "below", cell: ({ trouble }) => trouble && troubleLine(trouble) },

@@ -6,6 +6,12 @@ const PLAIN_MIN = 1e-6;
 const PLAIN_MAX = 1e15;
 const MISSING = "–";
 
+const COORDINATE_DECIMALS = 6; // About 10 cm. Four significant digits would move a position by up to 5 km.
+const COORDINATE_MAX = 360;
+// Alarms have the same rule in edgewater/text/numbers.py. `lat_ms` is a latency.
+const COORDINATE_NAME = /(^|[^a-z])(latitude|longitude|lat(?!.[mun]?s$)|lon|lng|long$)(?![a-z])/;
+const COORDINATE_UNIT = /^° ?[NESW]$/;
+
 /** @type {Intl.NumberFormat[]} Creating a formatter is slow, so there is one for each number of decimals. */
 const fixedFormats = [];
 const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 17 });
@@ -24,15 +30,16 @@ export function formatFixed(number, decimals = 0) {
 
 /**
  * Format a measured value with at least four significant digits. It gets more if it would otherwise look like a whole
- * number, or seem to reach or cross one of `limits`.
+ * number, or seem to reach or cross one of `limits`. A latitude or longitude, known by the reading's `name` or `unit`,
+ * keeps six decimals.
  * @param {number | null | undefined} value
  * @param {(number | null)[]} limits
  */
-export function formatValue(value, limits = []) {
+export function formatValue(value, limits = [], name = "", unit = "") {
   if (value == null) {
     return MISSING;
   }
-  const rounded = roundValue(value, limits);
+  const rounded = roundValue(value, limits, Math.abs(value) <= COORDINATE_MAX && isCoordinate(name, unit));
   const size = Math.abs(rounded);
   if (size === 0) {
     return "0";
@@ -41,26 +48,37 @@ export function formatValue(value, limits = []) {
 }
 
 /**
+ * @param {string} name
+ * @param {string} unit
+ */
+function isCoordinate(name, unit) {
+  const words = name.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase();
+  return COORDINATE_NAME.test(words) || COORDINATE_UNIT.test(unit);
+}
+
+/**
  * @param {number} value
  * @param {(number | null)[]} limits
+ * @param {boolean} isPosition
  */
-function roundValue(value, limits) {
+function roundValue(value, limits, isPosition) {
   const isHuge = Math.abs(value) >= PLAIN_MAX;
   if (Number.isInteger(value) && !isHuge) {
     return value;
   }
   const wholeDigits = isHuge ? 0 : Math.floor(Math.log10(Math.abs(value))) + 1;
   const digitsMax = Math.max(SIGNIFICANT_DIGITS_MAX, wholeDigits);
-  for (let digits = Math.max(SIGNIFICANT_DIGITS_MIN, wholeDigits); digits < digitsMax; digits++) {
+  const digitsMin = Math.max(SIGNIFICANT_DIGITS_MIN, wholeDigits + (isPosition ? COORDINATE_DECIMALS : 0));
+  for (let digits = digitsMin; digits <= digitsMax; digits++) {
     const rounded = Number(value.toPrecision(digits));
     const keepsSides = limits.every(
       (limit) => limit == null || Math.sign(rounded - limit) === Math.sign(value - limit),
     );
-    if (keepsSides && (isHuge || !Number.isInteger(rounded))) {
+    if (keepsSides && (isHuge || digits === digitsMax || !Number.isInteger(rounded))) {
       return rounded;
     }
   }
-  return Number(value.toPrecision(digitsMax));
+  return value;
 }
 
 /**
@@ -129,10 +147,10 @@ export function clamp(number, low, high) {
  * @param {string | undefined} unit
  * @param {(number | null)[]} limits
  */
-export function formatQuantity(value, unit, limits = []) {
+export function formatQuantity(value, unit, limits = [], name = "") {
   const isMoney = /^[€$£]$/.test(unit ?? "") && limits.every((limit) => limit == null);
   if (isMoney && value != null && Math.abs(value) >= 1 && Math.abs(value) < PLAIN_MAX) {
     return formatFixed(value, 2);
   }
-  return formatValue(value, limits);
+  return formatValue(value, limits, name, unit ?? "");
 }

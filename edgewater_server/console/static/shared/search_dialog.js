@@ -85,6 +85,7 @@ async function search(query, suggest) {
  * @param {() => void} choose
  * @returns {Entry}
  */
-function describeDevice({ device, register }, choose) {
-  return { name: register?.name || device, detail: register?.name ? device : "device", choose };
+function describeDevice({ device, register, decoded_name: decodedName }, choose) {
+  const name = register?.name || decodedName;
+  return { name: name || device, detail: name ? device : "device", choose };
 }

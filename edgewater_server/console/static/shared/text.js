@@ -73,6 +73,14 @@ export function onPhone(content) {
   return html`<span class="phone">${content}</span>`;
 }
 
+/**
+ * Return a device's name in the registry, or else its id. An id in Punycode follows the name that it encodes.
+ * @param {Api.ListedDevice} entry
+ */
+export function labelListedDevice({ device, register, decoded_name: decodedName }) {
+  return register?.name || (decodedName ? `${decodedName} (${device})` : device);
+}
+
 /** @param {string} id */
 export function deviceLink(id, label = id) {
   return html`<a href=${getDeviceUrl(id)} title=${id}>${id ? safeText(label) : "(no name)"}</a>`;
@@ -93,11 +101,11 @@ export function moment(at) {
  * @param {string | undefined} unit
  * @param {(number | null)[]} limits
  */
-export function valueWithUnit(value, unit, limits = []) {
+export function valueWithUnit(value, unit, limits = [], name = "") {
   const shown =
     typeof value === "string"
       ? safeText(value)
-      : html`<span class="digits">${formatQuantity(value, unit, limits)}</span>`;
+      : html`<span class="digits">${formatQuantity(value, unit, limits, name)}</span>`;
   // A text in place of a number, such as "probe error", has no unit.
   const isWord = typeof value === "string" && Number.isNaN(Number(value));
   return [shown, unit && !isWord && [" ", html`<small>${safeText(unit)}</small>`]];

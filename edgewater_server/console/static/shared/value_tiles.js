@@ -20,14 +20,20 @@ export function isBeyond(value, { low, high }) {
 
 /**
  * A value in large type, which is smaller the longer the value is.
- * @param {{ value: number | string | null, unit: string, limits?: (number | null)[], qualifier?: string }} props
+ * @param {object} props
+ * @param {number | string | null} props.value
+ * @param {string} props.unit
+ * @param {(number | null)[]} [props.limits]
+ * @param {string} [props.name] The name of the reading or column.
+ * @param {string} [props.qualifier]
  */
-export function Figure({ value, unit, limits, qualifier = "" }) {
-  const text = typeof value === "string" ? value : formatQuantity(value, unit, limits);
+export function Figure({ value, unit, limits, name, qualifier = "" }) {
+  const text = typeof value === "string" ? value : formatQuantity(value, unit, limits, name);
   const characters = Math.max(4, text.length + unit.length * 0.6 + 0.5);
   const style = { "--characters": characters };
   const prefix = qualifier && [html`<small class="qualifier">${qualifier}</small>`, " "];
-  return html`<p class="figure" title=${value} style=${style}>${prefix}${valueWithUnit(value, unit, limits)}</p>`;
+  const content = valueWithUnit(value, unit, limits, name);
+  return html`<p class="figure" title=${value} style=${style}>${prefix}${content}</p>`;
 }
 
 /** @param {Api.CurrentValue} item */
@@ -95,7 +101,7 @@ export function valueTile(item) {
 export function ValueTile({ item, date }) {
   return html`
     <${Tile} item=${item} date=${date}>
-      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
+      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} name=${item.name} />
       <${LimitBar} item=${item} />
     <//>
   `;

@@ -11,7 +11,7 @@ import { html } from "../../shared/preact.js";
 import { RevisionsTable } from "../../shared/revisions.js";
 import { listDeviceDelays, useOverview } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
-import { deviceLink, mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
+import { deviceLink, labelListedDevice, mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
 import { formatAgo, now } from "../../shared/time.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
@@ -180,7 +180,7 @@ function DevicePage() {
   const loadControls = () => get("controls", { device: id });
   const controls = useRequest(loadControls, [], { refreshS: CONTROLS_REFRESH_S });
   const targets = controls.data?.controls ?? [];
-  const name = device?.register?.name || id || "(no name)";
+  const name = (device ? labelListedDevice(device) : id) || "(no name)";
   usePageTitle(name);
 
   if (error?.status === 404) {

@@ -62,8 +62,8 @@ export function Reading({ column, grid, alarms }) {
       : html`<${Plot} label="${title} over time" data=${data} onZoom=${zoomTo} onCursor=${onCursor} />`;
 
   const isOutside = last && ("steps" in column ? isAlarmState(last.value, column) : isBeyond(last.value, column));
-  const lastValue = last && valueWithUnit(last.value, unit, limits);
-  const limitTexts = limits.map((limit) => formatValue(limit)).join(" and ");
+  const lastValue = last && valueWithUnit(last.value, unit, limits, name);
+  const limitTexts = limits.map((limit) => formatValue(limit, [limit])).join(" and ");
   return html`
     <div class="reading">
       <div>

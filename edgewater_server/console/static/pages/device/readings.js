@@ -13,7 +13,7 @@ import { explainPeriods } from "../../shared/reading_kinds.js";
 import { DownloadButton, READINGS } from "../../shared/readings_download.js";
 import { useIsEditor } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
-import { alarmText, moment, onPhone, safeText, severityMark } from "../../shared/text.js";
+import { alarmText, labelListedDevice, moment, onPhone, safeText, severityMark } from "../../shared/text.js";
 import { formatAgo, now, zone } from "../../shared/time.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, useUrlParams } from "../../shared/url.js";
@@ -233,7 +233,7 @@ export function Readings({ device }) {
     `;
   }
 
-  const label = device.register?.name || device.device;
+  const label = labelListedDevice(device);
   const streams = device.readings.filter((name) => !device.values.some((item) => item.name === name));
   return html`
     <section id="readings">

@@ -21,8 +21,12 @@ export function useFleetSummary(isWanted) {
 /** @param {Api.FleetReading} reading */
 function describeAllDevices({ name, values, more, urgent, span }) {
   const href = buildUrl("devices.html", { q: name });
-  const lowest = span && span.min < span.max && `${formatValue(span.min)} to `;
-  const spanText = span && [": ", lowest, valueWithUnit(span.max, span.unit)];
+  const lowest = span && span.min < span.max && `${formatValue(span.min, [span.max], name, span.unit)} to `;
+  const spanText = span && [
+    ": ",
+    lowest,
+    valueWithUnit(span.max, span.unit, [span.min < span.max ? span.min : null], name),
+  ];
   return html`
     <p class="soft small"><a href=${href}>${countOf(values.length + more, "device")}</a>${spanText}</p>
     <p class="soft small">${formatFixed(more)} not shown. ${describeUrgent(urgent, values.length)}</p>

@@ -6,7 +6,7 @@ import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
-import { alarmText, mark, moment, safeText, severityMark } from "../../shared/text.js";
+import { alarmText, labelListedDevice, mark, moment, safeText, severityMark } from "../../shared/text.js";
 import { getDashboardUrl, getDeviceUrl } from "../../shared/url.js";
 
 const TROUBLE_URL = "devices.html?state=trouble";
@@ -100,11 +100,11 @@ export function NeedsAttention({ problems, alarms, troubled }) {
   const others = troubled.devices
     .filter(({ device }) => !named.has(device))
     .filter(({ device, trouble_cause: cause }) => !(inAlarm.has(device) && cause === "alarm"))
-    .map(({ device, register, trouble }) => ({
+    .map((entry) => ({
       level: "warn",
-      title: register?.name || device,
-      text: trouble,
-      device,
+      title: labelListedDevice(entry),
+      text: entry.trouble,
+      device: entry.device,
       job: false,
       since: null,
     }));

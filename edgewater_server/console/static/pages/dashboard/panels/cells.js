@@ -25,7 +25,7 @@ export function makeCellFormat({ columns, rows }, index, zone) {
   return (/** @type {string} */ text) => {
     const number = hasFractions ? parseNumber(text) : null;
     if (number != null) {
-      return formatValue(number);
+      return formatValue(number, [], columns[index].name);
     }
     const [, minute, seconds, offset] = TIMESTAMP.exec(text) ?? [];
     if (!minute) {

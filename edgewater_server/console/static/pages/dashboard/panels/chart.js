@@ -21,7 +21,7 @@ import { ShowAll } from "./show_all.js";
 /** @import { Span } from "../../../shared/time_range.js" */
 /** @typedef {{ low?: number | null, high?: number | null }} Limits */
 /** @typedef {{ label: string, unit: string, when: Children, meanS?: number, counter?: Api.Counter }} Legend */
-/** @typedef {Line & Limits & Legend} LabelledLine */
+/** @typedef {Line & Limits & Legend & { readingName?: string }} LabelledLine */
 /** @typedef {Omit<PlotData, "lines"> & { caption: string, lines: LabelledLine[] }} LabelledPlot */
 
 /**
@@ -43,7 +43,7 @@ function LegendItem({ line, limits, cursorAt }) {
   const lastValue = line.periods ? line.periods.at(-1)?.value : line.mean.at(-1);
   const value = cursorAt == null ? (lastValue ?? null) : getValueAt(line, cursorAt);
   const isOutside = isBeyond(value, line);
-  const text = line.periods && value == null ? "unknown" : valueWithUnit(value, line.unit, limits);
+  const text = line.periods && value == null ? "unknown" : valueWithUnit(value, line.unit, limits, line.readingName);
   const figure = line.counter
     ? html`<${CounterUse} counter=${line.counter} unit=${line.unit} cursorAt=${cursorAt} />`
     : html`<span class="ink">${isOutside && mark("bad")}${text}</span>`;
@@ -149,6 +149,7 @@ function buildLines(result) {
   return drawn.map((reading, style) => {
     const legend = {
       label: labelReading(reading, readings),
+      readingName: reading.name,
       unit: reading.unit,
       when: describeLastTime(reading, result),
     };

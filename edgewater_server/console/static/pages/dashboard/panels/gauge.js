@@ -44,7 +44,7 @@ export function GaugePanel({ panel, result }) {
   const renderItem = (/** @type {Api.CurrentValue} */ item) => html`
     <${Tile} key=${item.device} item=${item} date=${result.is_job_result && rowDate(item.at)}>
       ${typeof item.value === "number" && html`<${Dial} panel=${panel} value=${item.value} item=${item} />`}
-      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} />
+      <${Figure} value=${item.value} unit=${item.unit} limits=${[item.low, item.high]} name=${item.name} />
     <//>
   `;
   return html`<${DeviceList} result=${result} listClass="values gauges" renderItem=${renderItem} />`;

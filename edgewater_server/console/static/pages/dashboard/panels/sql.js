@@ -61,7 +61,7 @@ function NumberView({ result, notes }) {
   const value = number ?? (makeCellFormat(result, index, zone)(row[index]) || null);
   return html`
     <${Body} source=${result} notes=${[...notes, count > 1 && `This is the first of ${formatFixed(count)} rows.`]}>
-      <ul class="values"><li><${Figure} value=${value} unit=${unit} /></li></ul>
+      <ul class="values"><li><${Figure} value=${value} unit=${unit} name=${columns[index].name} /></li></ul>
     <//>
   `;
 }
@@ -131,7 +131,8 @@ function buildPlots(result, usesRange, isBars) {
       // A row's time is often the start of a bucket, and the bucket that is still open is often left out.
       const [before, last = before] = line.at.slice(-2);
       const age = now() - last > 2 * (last - before) && html`<${Age} at=${last} />`;
-      return { ...line, label, unit: "", when: usesRange && hasEnded(result) ? rowDate(last) : age };
+      const when = usesRange && hasEnded(result) ? rowDate(last) : age;
+      return { ...line, label, readingName: label, unit: "", when };
     });
     return { caption: plot.name, lines, isBars, ...span };
   });
