@@ -74,7 +74,7 @@ class Lake:
         return self.snapshot().query(sql, parameters, timeout_s=timeout_s, memory_bytes=memory_bytes, timezone=timezone)
 
     def table(self, name: str) -> Table:
-        """Return the table `name` in the latest snapshot. Raise RejectError if it does not exist."""
+        """Return the table or view `name` in the latest snapshot. Raise RejectError if it does not exist."""
         return self.snapshot().table(name)
 
     def snapshot(self, at: int | str | datetime | None = None) -> Snapshot:

@@ -85,7 +85,7 @@ class Snapshot:
         return self._internal.rows(table)
 
     def table(self, table: str) -> Table:
-        """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
+        """Return a table or view as of this snapshot. Raise RejectError if it does not exist."""
         return self._internal.table(table)
 
     def scan(

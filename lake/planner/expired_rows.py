@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from edgewater.protocol.streams import READINGS
 from edgewater.system.zone_rules import load_zone
 from lake.derived.hours_definition import find_minutes_cutoff, hours_outlive_minutes, is_hours_name_taken
-from lake.query.timestamps import parse_timestamp
 from lake.tables.minute_view import MINUTES
 from lake.tables.schema import HOURS, STORED_HOURS
 
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
 __all__ = [
-    "explain_expired_scan",
     "explain_expired_time",
     "find_complete_from_s",
     "find_hours_complete_from_s",
@@ -41,13 +39,6 @@ def explain_expired_time(snapshot: InternalSnapshot, table: str, asked_s: float)
         if find_complete_from_s(snapshot, aggregate) <= asked_s:
             return f"{sentence}; {aggregate} still covers that time."
     return f"{sentence}."
-
-
-def explain_expired_scan(snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str:
-    """Return the note of a scan whose first bound is `earliest`. A scan without bounds has none."""
-    if earliest is None:
-        return ""
-    return explain_expired_time(snapshot, table, parse_timestamp(earliest).timestamp())
 
 
 def find_complete_from_s(snapshot: InternalSnapshot, table: str) -> int:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from lake.query.engine import QueryLimits, QueryParameters, Relation
     from lake.snapshots.internal_snapshot import InternalSnapshot, MergedViews, PreparedQuery
 
@@ -14,7 +16,7 @@ __all__ = ["SnapshotPlanner"]
 
 
 class SnapshotPlanner:
-    """Implements `QueryPlanner` with `name_resolution.py` and `derived/merging.py`."""
+    """Implements `QueryPlanner` with `name_resolution.py`, `scans.py` and `derived/merging.py`."""
 
     def resolve_names(
         self, snapshot: InternalSnapshot, sql: str, timezone: str | None, named: Collection[str] | None = None
@@ -30,8 +32,33 @@ class SnapshotPlanner:
 
         return prepare_query(snapshot, sql, parameters, limits)
 
+    def is_computed(self, snapshot: InternalSnapshot, table: str) -> bool:
+        from lake.planner.scans import is_computed
+
+        return is_computed(snapshot, table)
+
+    def describe_table(self, snapshot: InternalSnapshot, table: str) -> pa.Schema:
+        from lake.planner.scans import describe_table
+        from lake.query.limits import QueryLimits
+
+        return describe_table(snapshot, table, QueryLimits())
+
+    def prepare_scan(
+        self,
+        snapshot: InternalSnapshot,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> PreparedQuery:
+        from lake.planner.scans import prepare_scan
+
+        return prepare_scan(snapshot, table, columns, device, start, end, limits)
+
     def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str:
-        from lake.planner.expired_rows import explain_expired_scan
+        from lake.planner.scans import explain_expired_scan
 
         return explain_expired_scan(snapshot, table, earliest)
 

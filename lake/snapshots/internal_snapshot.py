@@ -14,9 +14,7 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import pyarrow as pa
 
-from edgewater.errors import RejectError, quote_value
 from edgewater.system.time_zones import check_timezone
-from lake.query.timestamps import parse_timestamp
 from lake.snapshots.snapshot_files import ChangeTracking, SnapshotFiles, TableVersion, TableVersionCache
 from lake.stores.storage import Storage
 from lake.tables.minute_view import VIEW_POSITION
@@ -56,6 +54,21 @@ class QueryPlanner(Protocol):
 
     def prepare_query(
         self, snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    ) -> PreparedQuery: ...
+
+    def is_computed(self, snapshot: InternalSnapshot, table: str) -> bool: ...
+
+    def describe_table(self, snapshot: InternalSnapshot, table: str) -> pa.Schema: ...
+
+    def prepare_scan(
+        self,
+        snapshot: InternalSnapshot,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
     ) -> PreparedQuery: ...
 
     def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str: ...
@@ -271,20 +284,24 @@ class _SnapshotWithCatalog(InternalSnapshot):
 
 
 class Table:
-    """One table in a snapshot, as returned by `Lake.table()` and `Snapshot.table()`.
+    """One table or view in a snapshot, as returned by `Lake.table()` and `Snapshot.table()`.
 
     Attributes:
         name: The table's name.
     """
 
     def __init__(self, snapshot: InternalSnapshot, name: str) -> None:
-        snapshot.columns(name)
+        self._is_view = name not in snapshot.tables and snapshot.planner.is_computed(snapshot, name)
+        if not self._is_view:
+            snapshot.columns(name)
         self.name = name
         self._snapshot = snapshot
 
     @property
     def schema(self) -> pa.Schema:
         """The names and types of the columns. For a mergeable table, each field's metadata says how it is merged."""
+        if self._is_view:
+            return self._snapshot.planner.describe_table(self._snapshot, self.name)
         return arrow_schema(self._snapshot.columns(self.name))
 
     def scan(
@@ -297,6 +314,9 @@ class Table:
         timezone: str | None = None,
     ) -> Result:
         """Read rows, skipping the files that cannot match. Partial rows of a mergeable table are merged.
+
+        Rows are sorted by `device` and then by time, even if `columns` has neither. Rows without a timestamp or date
+        column are not sorted.
 
         Args:
             columns: The columns to return. By default all are returned.
@@ -313,8 +333,8 @@ class Table:
         from lake.query.result import Result
 
         limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
-        is_merged = bool(self._snapshot.find_merged_tables([self.name]))
-        result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_merged)
+        is_planned = self._is_view or bool(self._snapshot.find_merged_tables([self.name]))
+        result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_planned)
         snapshot = self._snapshot.with_timezone(timezone)
         note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
         return Result(result.arrow(), note)
@@ -328,30 +348,7 @@ class Table:
         limits: QueryLimits,
     ) -> PreparedQuery:
         """Return the arguments with which the engine runs `scan()`."""
-        from lake.query.engine import build_select
-
-        schema = self._snapshot.columns(self.name)
-        times = [column.name for column in schema if column.type == "timestamp"]
-        conditions: list[tuple[str, str, object]] = []
-        if device is not None:
-            conditions.append(("device", "=", device))
-        if start is not None:
-            conditions.append((_choose_time_column(times, self.name), ">=", parse_timestamp(start)))
-        if end is not None:
-            conditions.append((_choose_time_column(times, self.name), "<", parse_timestamp(end)))
-        names = {column.name: column for column in schema}
-        for name in [*(columns or ()), *(name for name, _, _ in conditions)]:
-            if name not in names:
-                raise RejectError(
-                    f"table {self.name} has no column {quote_value(name)}; its columns are {', '.join(sorted(names))}"
-                )
-        # In a mergeable table, only key columns can prune files, because the others change when partial rows are
-        # merged.
-        keys = [condition for condition in conditions if names[condition[0]].fold in (None, "key")]
-        sql, parameters = build_select(self.name, columns, conditions)
-        if self._snapshot.find_merged_tables([self.name]):
-            return self._snapshot.planner.prepare_query(self._snapshot, sql, parameters, limits)
-        return [self._snapshot.relation(self.name, keys)], sql, parameters, limits
+        return self._snapshot.planner.prepare_scan(self._snapshot, self.name, columns, device, start, end, limits)
 
 
 def _confine(sql: str, limits: QueryLimits) -> QueryLimits:
@@ -360,9 +357,3 @@ def _confine(sql: str, limits: QueryLimits) -> QueryLimits:
 
     check_tree_size(sql, limits)
     return replace(limits, is_confined=True)
-
-
-def _choose_time_column(times: list[str], table: str) -> str:
-    if not times:
-        raise RejectError(f"table {table} has no timestamp column; leave out start and end")
-    return "ts" if "ts" in times else times[0]

@@ -18,9 +18,9 @@ from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from edgewater_server import network_sql
 from lake.api import Lake
-from lake.planner.expired_rows import explain_expired_scan
 from lake.planner.expiry_notes import add_note, explain_expired
 from lake.planner.name_resolution import prepare_query
+from lake.planner.scans import describe_table, explain_expired_scan
 from lake.query import remote_messages as messages
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import ResultStream, stream_query
@@ -64,7 +64,7 @@ def run_command(
         return _provide(pa.table({"rows": [snapshot.rows(command.table)]}))
     table = snapshot.table(command.table)
     if isinstance(command, messages.DescribeTable):
-        return _provide(table.schema.empty_table())
+        return _provide(describe_table(snapshot, table.name, limits).empty_table())
     prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
     note = explain_expired_scan(snapshot.with_timezone(limits.timezone), table.name, command.start or command.end)
     return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)

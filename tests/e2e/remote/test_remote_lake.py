@@ -104,13 +104,8 @@ def read_stream(here: lake.Lake, sql: str, **keywords: Any) -> pa.Table:
         return pa.Table.from_batches(list(result), result.schema)
 
 
-def scan_sorted(here: lake.Lake, *arguments: Any, **keywords: Any) -> pa.Table:
-    return (
-        here.table("readings")
-        .scan(*arguments, **keywords)
-        .arrow()
-        .sort_by([("ts", "ascending"), ("device", "ascending")])
-    )
+def scan_readings(here: lake.Lake, *arguments: Any, **keywords: Any) -> pa.Table:
+    return here.table("readings").scan(*arguments, **keywords).arrow()
 
 
 def test_viewer_gets_the_local_results_over_tls_and_cannot_write(local: lake.Lake, remote: lake.Lake) -> None:
@@ -120,7 +115,8 @@ def test_viewer_gets_the_local_results_over_tls_and_cannot_write(local: lake.Lak
     for call in (
         lambda here: here.query(TYPES),
         lambda here: here.query(sql, [START], timezone="Asia/Kolkata"),
-        lambda here: scan_sorted(here, device="cellar", end=START + timedelta(days=1)),
+        lambda here: scan_readings(here, device="cellar", end=START + timedelta(days=1)),
+        lambda here: here.table("wide").scan(device="cellar", start=START, timezone="Asia/Kolkata"),
         lambda here: read_stream(here, ORDERED),
     ):
         assert observe(lambda call=call: call(remote)) == observe(lambda call=call: call(local))
@@ -151,13 +147,15 @@ RESULTS: dict[str, Callable[[Any], Any]] = {
     "stream in a zone": lambda here: read_stream(here, ORDERED, timezone="Asia/Kolkata", batch_rows=7),
     "describe": lambda here: here.snapshot().describe(f"SELECT now(), ({ENDLESS}) + ?", [1], timezone="Asia/Tokyo"),
     "schema": lambda here: [(field, field.metadata) for field in here.table("readings_1m").schema],
-    "scan": scan_sorted,
-    "scan with all arguments": lambda here: scan_sorted(
+    "scan": scan_readings,
+    "scan with all arguments": lambda here: scan_readings(
         here, ("device", "ts"), "=attic", "2026-09-22T02:00+02:00", START + timedelta(hours=30), timezone="Asia/Kolkata"
     ),
-    "scan without rows": lambda here: scan_sorted(here, device=""),
+    "scan of a view": lambda here: here.table("latest").scan(["device", "ts", "value"]),
+    "schema of a view": lambda here: here.table("wide").schema,
+    "scan without rows": lambda here: scan_readings(here, device=""),
     "scan of a mergeable table": lambda here: here.snapshot().scan("readings_1m", device="cellar").sort_by("minute"),
-    "scan with numpy's strings": lambda here: scan_sorted(here, [*np.array(["device", "ts"])], np.str_("cellar")),
+    "scan with numpy's strings": lambda here: scan_readings(here, [*np.array(["device", "ts"])], np.str_("cellar")),
     "numpy's numbers": lambda here: here.snapshot(np.int64(1)).query(ORDERED, timeout_s=np.float64(99)),
     "infinite time limit": lambda here: here.query("SELECT 1", timeout_s=float("inf")),
     "at a number": lambda here: here.snapshot(1).query(ORDERED),
@@ -233,7 +231,7 @@ def test_memory_limit_gives_the_local_class(local: lake.Lake, remote: lake.Lake,
 @pytest.mark.extended
 def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedConsole) -> None:
     local, remote = lake.open(console.directory, timezone="Asia/Kolkata"), console.open(timezone="Asia/Kolkata")
-    for call in (lambda here: here.query(ORDERED).arrow(), lambda here: read_stream(here, ORDERED), scan_sorted):
+    for call in (lambda here: here.query(ORDERED).arrow(), lambda here: read_stream(here, ORDERED), scan_readings):
         assert call(remote).schema.field("ts").type.tz == "Asia/Kolkata"
         assert call(remote) == call(local)
 
@@ -330,7 +328,7 @@ def test_notebook_section_of_the_manual_runs(
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     Path("notebook.py").write_text(next(block.text for block in blocks_of(section) if block.title == "notebook.py"))
     names = runpy.run_path("notebook.py")
-    assert (len(names["frame"]), len(names["part"]), capsys.readouterr().out) == (2, 60, "120\n")
+    assert (len(names["frame"]), len(names["series"]), capsys.readouterr().out) == (2, 60, "120\n")
     (command,) = re.findall(r"^    edgewater (query .*)", section, re.MULTILINE)
     assert main(shlex.split(command)) == 0
     assert pq.read_table("readings.parquet").num_rows == 120

@@ -75,6 +75,7 @@ def test_stream_and_scan_have_the_note_of_the_query(here):
     with here.snapshot().stream("FROM readings WHERE ts > $first", {"first": OLD}) as batches:
         assert batches.note == note
     assert [here.table("readings").scan(start=start).note for start in (OLD, NOW, None)] == [note, "", ""]
+    assert [here.table("wide").scan(start=start).note for start in (OLD, NOW)] == [note, ""]
 
 
 def test_invalid_bound_gives_the_error_of_the_statement(here):

@@ -1,0 +1,147 @@
+"""Plan `Table.scan()`, which reads a table or a view without SQL.
+
+Guarantees: rows that have a time are sorted by device and time. The scan sorts them and the views do not, because jobs
+read the views too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from edgewater.errors import RejectError, quote_value
+from lake.planner.expired_rows import explain_expired_time
+from lake.planner.expiry_notes import list_inputs
+from lake.planner.name_resolution import prepare_query
+from lake.query.timestamps import parse_timestamp
+from lake.snapshots.wide_view import WIDE
+from lake.tables.schema import arrow_schema
+from lake.tables.sql_quoting import quote_identifier, quote_literal
+from lake.views.table_listing import is_view
+
+if TYPE_CHECKING:
+    from lake.query.limits import QueryLimits
+    from lake.snapshots.internal_snapshot import InternalSnapshot, PreparedQuery
+
+__all__ = ["describe_table", "explain_expired_scan", "is_computed", "prepare_scan"]
+
+_Condition = tuple[str, str, object]
+"""A column, an operator and a value."""
+
+
+def is_computed(snapshot: InternalSnapshot, name: str) -> bool:
+    """Return True if `name` is a view that no table hides."""
+    return name not in snapshot.tables and is_view(snapshot, name)
+
+
+def describe_table(snapshot: InternalSnapshot, name: str, limits: QueryLimits) -> pa.Schema:
+    """Return the schema of a table or view. `limits` apply to the binding of a view."""
+    if not is_computed(snapshot, name):
+        return arrow_schema(snapshot.columns(name))
+    return snapshot.describe(
+        f"FROM {quote_identifier(name)}",
+        timeout_s=limits.timeout_s,
+        memory_bytes=limits.memory_bytes,
+        timezone="UTC",
+        cancel=limits.cancel,
+        is_confined=limits.is_confined,
+    )
+
+
+def prepare_scan(
+    snapshot: InternalSnapshot,
+    name: str,
+    columns: Sequence[str] | None,
+    device: str | None,
+    start: datetime | str | None,
+    end: datetime | str | None,
+    limits: QueryLimits,
+) -> PreparedQuery:
+    """Return the arguments with which the engine runs a scan."""
+    is_stored = not is_computed(snapshot, name)
+    is_wide = name == WIDE and not is_stored
+    schema = _describe_whole_wide(snapshot) if is_wide else describe_table(snapshot, name, limits)
+
+    conditions = _build_conditions(name, schema, device, start, end)
+    existing = set(schema.names)
+    for column in [*(columns or ()), *(column for column, _, _ in conditions)]:
+        if column not in existing:
+            raise RejectError(
+                f"table {name} has no column {quote_value(column)}; its columns are {', '.join(sorted(existing))}"
+            )
+
+    sql, parameters = _build_select(name, columns, conditions, _choose_order(schema))
+    if not is_stored or snapshot.find_merged_tables([name]):
+        return prepare_query(snapshot, sql, parameters, limits)
+
+    # In a mergeable table, only key columns can prune files, because the others change when partial rows are merged.
+    keys = {column.name for column in snapshot.columns(name) if column.fold in (None, "key")}
+    key_conditions = [(column, operator, value) for column, operator, value in conditions if column in keys]
+    return [snapshot.relation(name, key_conditions)], sql, parameters, limits
+
+
+def explain_expired_scan(snapshot: InternalSnapshot, name: str, earliest: datetime | str | None) -> str:
+    """Return the note of a scan whose first bound is `earliest`. A scan without bounds has none."""
+    if earliest is None:
+        return ""
+    asked_s = parse_timestamp(earliest).timestamp()
+    sentences = [explain_expired_time(snapshot, table, asked_s) for table in sorted(list_inputs(snapshot, name))]
+    return " ".join(filter(None, sentences))
+
+
+def _describe_whole_wide(snapshot: InternalSnapshot) -> pa.Schema:
+    """Return every column that a scan of `wide` can name, even if they are too many for one query."""
+    readings = {column.name: pa.string() if column.is_text else pa.float64() for column in snapshot.wide_columns()}
+    return pa.schema({"device": pa.string(), "ts": pa.timestamp("us", tz="UTC"), **readings})
+
+
+def _build_conditions(
+    name: str, schema: pa.Schema, device: str | None, start: datetime | str | None, end: datetime | str | None
+) -> list[_Condition]:
+    conditions: list[_Condition] = [] if device is None else [("device", "=", device)]
+    times = [field.name for field in schema if pa.types.is_timestamp(field.type)]
+    for operator, bound in ((">=", start), ("<", end)):
+        if bound is None:
+            continue
+        if not times:
+            raise RejectError(f"table {name} has no timestamp column; leave out start and end")
+        conditions.append(("ts" if "ts" in times else times[0], operator, parse_timestamp(bound)))
+    return conditions
+
+
+def _choose_order(schema: pa.Schema) -> list[str]:
+    """Return the columns to sort by. There are none without a time, so that a lookup table keeps its own order."""
+    times = [field.name for field in schema if pa.types.is_timestamp(field.type)]
+    times += [field.name for field in schema if pa.types.is_date(field.type)]
+    if not times:
+        return []
+
+    # Rows of one time, as from a fast sensor with a coarse clock, stay in the order in which the device stored them.
+    order = ["device", "ts" if "ts" in times else times[0], "epoch", "seq", "row", "name"]
+    return [column for column in order if column in schema.names]
+
+
+def _build_select(
+    name: str, columns: Sequence[str] | None, conditions: Sequence[_Condition], order: Sequence[str]
+) -> tuple[str, list[object]]:
+    """Return a SELECT of `columns` (None for all), and its parameters."""
+    filters = []
+    parameters = []
+    for column, operator, value in conditions:
+        if name == WIDE and isinstance(value, str):
+            # If there are too many names, `wide` has the columns of the devices in the query's text.
+            filters.append(f"{quote_identifier(column)} {operator} {quote_literal(value)}")
+        else:
+            filters.append(f"{quote_identifier(column)} {operator} ?")
+            parameters.append(value)
+
+    selected = "*" if columns is None else ", ".join(map(quote_identifier, columns))
+    sql = f"SELECT {selected} FROM {quote_identifier(name)}"  # noqa: S608 - names are quoted
+    if filters:
+        sql += f" WHERE {' AND '.join(filters)}"
+    if order:
+        sql += f" ORDER BY {', '.join(map(quote_identifier, order))}"
+    return sql, parameters
