@@ -15,10 +15,12 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.fixed_phrases import format_step_prefix
+from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.settings.project import SETTINGS_FILE, find_settings_file, has_project_table, read_project_timezone
 from edgewater.system.time_zones import check_timezone
 from edgewater.text.durations import parse_duration_seconds
 from lake.output.output_formats import is_number
+from lake.snapshots.wide_view import WIDE
 from lake.stores.paths import check_table_name
 from lake.tables.large_values import is_list_type
 from lake.tables.row_conversion import build_column, convert_rows, convert_to_records, is_frame
@@ -144,6 +146,11 @@ class _Run:
         self._output: tuple[dict[str, Any], list[DeadLetter]] | None = None
 
     def feed(self, stream: str, table: Any) -> None:
+        if stream == WIDE and not any(WIDE in job.streams for job in self._jobs):
+            for readings_stream, readings in _unpivot(table).items():
+                self.feed(readings_stream, readings)
+            return
+
         self._output = None
         self._now = max(self._now, pc.max(table["ts"]).as_py(), pc.max(table["received_at"]).as_py())
         for job in self._jobs:
@@ -180,6 +187,29 @@ class _Run:
         # A column is added with its first value, so the order of the columns may depend on the cut.
         ordered = {name: table.select(sorted(table.column_names)) for name, table in tables.items()}
         return {name: sorted(map(repr, table.to_pylist())) for name, table in ordered.items()}
+
+
+def _unpivot(wide: Any) -> dict[str, Any]:
+    """Return the rows of `readings` and `readings_text` that give these rows of `wide`. A null is no reading."""
+    names = [name for name in wide.column_names if name != "ts" and name not in _PROVENANCE_TYPES]
+    parts: dict[str, list[Any]] = {}
+    for position, name in enumerate(names):
+        values = wide[name]
+        if pa.types.is_string(values.type):
+            stream = READINGS_TEXT
+        elif is_number(values.type) or pa.types.is_boolean(values.type):
+            stream = READINGS
+            values = _cast_column(WIDE, name, values, pa.float64())
+        else:
+            raise RejectError(f"column {quote_value(name)} of wide has type {values.type}; give numbers or strings")
+
+        columns = {"ts": wide["ts"], "name": pa.repeat(name, wide.num_rows), "value": values}
+        columns |= {column: wide[column] for column in _PROVENANCE_TYPES}
+        columns["row"] = pc.add(pc.multiply(wide["row"], len(names)), position).cast(pa.int32())
+        columns["order"] = pa.array(range(wide.num_rows))
+        if values.null_count < wide.num_rows:
+            parts.setdefault(stream, []).append(pa.table(columns).filter(pc.is_valid(values)))
+    return {stream: pa.concat_tables(tables).sort_by("order").drop_columns("order") for stream, tables in parts.items()}
 
 
 def _find_project_zone(job: Job | Path | str) -> str:
@@ -269,7 +299,8 @@ class JobKit:
         counts seconds from 2026-01-01 UTC. Consecutive rows with the same device, epoch and seq form one batch.
 
         Args:
-            stream: The name of the stream that the rows belong to.
+            stream: The name of the stream that the rows belong to. With "wide", each value is fed as a reading that is
+                named after its column.
             rows: A pyarrow, pandas or Polars table, or a list of dicts or dataclasses.
 
         Raises:

@@ -146,3 +146,31 @@ def test_queries_count_all_feeds_whose_names_and_devices_differ() -> None:
     for table in ("counts", "minutes"):
         counts = {row["device"] + row["name"]: row["n"] for row in kit.tables[table].to_pylist()}
         assert counts == {"xa": 2, "xb": 2, "xc": 1, "yc": 1}
+
+
+def test_rows_of_wide_are_fed_as_readings_without_their_nulls() -> None:
+    numbers, texts = Job("numbers"), Job("texts")
+    numbers.step(stream="readings", table="numbers")(lambda rows: rows.select(["name", "value"]))
+    texts.step(stream="readings_text", table="texts")(lambda rows: rows.select(["name", "value"]))
+    kit = JobKit(numbers, texts)
+    rows = [{"flow": 2, "on": True, "mode": "eco"}, {"flow": 3, "on": None}]
+    kit.feed("wide", rows)
+    assert kit.tables["numbers"].to_pydict() == {"name": ["flow", "on", "flow"], "value": [2.0, 1.0, 3.0]}
+    assert kit.tables["texts"].to_pylist() == [{"name": "mode", "value": "eco"}]
+    kit.assert_any_cut("wide", rows)
+    with pytest.raises(RejectError, match="column 'picture' of wide has type binary; give numbers or strings"):
+        kit.feed("wide", [{"picture": b"x"}])
+
+
+def test_step_over_wide_gets_the_fed_rows_in_the_order_of_time() -> None:
+    job = Job("j")
+
+    @job.step(stream="wide", table="rises", key="device", state={"last": 0.0})
+    def rise(row: dict[str, Any], state: dict[str, Any]) -> dict[str, Any]:
+        last, state["last"] = state["last"], row["volume"]
+        return {"rise": row["volume"] - last, "mode": row["mode"]}
+
+    kit = JobKit(job)
+    kit.feed("wide", [{"ts": datetime(2026, 1, day, tzinfo=UTC), "volume": day**2, "mode": "eco"} for day in (3, 1, 2)])
+    assert kit.tables["rises"].select(["rise", "mode"]).to_pydict() == {"rise": [1, 3, 5], "mode": ["eco"] * 3}
+    assert kit.dead_letters == []
