@@ -1,0 +1,65 @@
+"""The job of docs/jobs.md must give the known distances between places."""
+
+from __future__ import annotations
+
+import tomllib
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from edgewater.testing import JobKit
+from tests.support.pages import blocks_of
+from tests.support.processes import ROOT
+
+BLOCKS = blocks_of((ROOT / "docs/jobs.md").read_text("utf-8"))
+START = datetime(2026, 5, 1, 21, tzinfo=UTC)
+NO_FIX = (0.0, 0.0)
+DEPOT = (48.1372, 11.5756)
+EQUATOR_DEGREE_KM = 111.319
+"""The length of a degree of longitude on the equator of WGS 84."""
+TRACKS = {
+    "flight": [(33.9425, -118.4081), NO_FIX, (40.6398, -73.7789)],  # from LAX to JFK
+    "date-line": [(0.0, 179.5), (91.0, 181.0), (0.0, -179.5)],
+    "meridian": [(90.0, 0.0), (45.0, 0.0), (0.0, 0.001)],
+    "overnight": [(0.0, 1.0), (0.0, 2.0), (None, 9.0), (0.0, 4.0), (0.0, 4.0)],
+    "van": [DEPOT, NO_FIX, (48.1772, 11.5756), (48.1372, 11.6556), DEPOT],
+}
+
+
+@pytest.fixture(scope="module")
+def tables(tmp_path_factory):
+    file = tmp_path_factory.mktemp("project") / "tracks.py"
+    file.write_text(next(block.text for block in BLOCKS if block.title == file.name))
+    rows = [
+        {"device": device, "ts": START + timedelta(hours=hour), "latitude": latitude, "longitude": longitude}
+        for device, track in TRACKS.items()
+        for hour, (latitude, longitude) in enumerate(track)
+    ]
+    kit = JobKit(file)
+    kit.feed("wide", rows[::-1])
+    assert kit.dead_letters == []
+    return kit.tables
+
+
+def test_distances_are_the_true_ones_within_the_error_of_a_sphere(tables):
+    rows = tables["distances"].to_pylist()
+    assert {(row["device"], row["ts"].day): row["km"] for row in rows if row["device"] != "van"} == pytest.approx(
+        {
+            ("flight", 1): 3983,
+            ("date-line", 1): EQUATOR_DEGREE_KM,
+            ("meridian", 1): 10_002,
+            ("overnight", 1): EQUATOR_DEGREE_KM,
+            ("overnight", 2): 2 * EQUATOR_DEGREE_KM,
+        },
+        rel=0.005,
+    )
+
+
+def test_rule_of_the_geofence_matches_only_the_fix_outside_it(tables):
+    (rule,) = tomllib.loads(next(block.text for block in BLOCKS if "[[alarms]]" in block.text))["alarms"]
+    rows = tables[rule["stream"]].sort_by("ts").to_pylist()
+    distances_km = [row[rule["reading"]] for row in rows if row["device"] == "van"]
+
+    # At 48 degrees north, a degree of latitude has 111.2 km, and a degree of longitude 74.4 km.
+    assert distances_km == pytest.approx([0, 0.04 * 111.2, 0.08 * 74.4, 0], rel=0.005)
+    assert [km > rule["above"] for km in distances_km] == [False, False, True, False]
