@@ -28,6 +28,7 @@ __all__ = [
     "Panel",
     "SqlPanel",
     "StatePanel",
+    "TablePanel",
     "TotalPanel",
     "ValuePanel",
     "decode_dashboard",
@@ -37,10 +38,11 @@ __all__ = [
     "runs_user_sql",
 ]
 
-VERSION = 8
+VERSION = 9
 PANELS_MAX = 24
 LINES_MAX = 12
 CONTROLS_MAX = 48
+COLUMNS_MAX = 12
 NAME_CHARACTERS_MAX = 500
 
 CalendarRange = Literal["today", "yesterday", "this_month", "last_month"]
@@ -125,13 +127,23 @@ class ControlsPanel(_Panel, frozen=True, tag="controls"):
     controls: Annotated[tuple[_Reading, ...], Meta(max_length=CONTROLS_MAX)] = ()
 
 
-Panel = ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel | ControlsPanel
+class TablePanel(_Panel, frozen=True, tag="table"):
+    """The newest rows of a job. The columns are named, so that one that the job gets later reaches no customer."""
+
+    columns: Annotated[tuple[_Reading, ...], Meta(min_length=1, max_length=COLUMNS_MAX)]
+    stream: _Stream = UNSET
+    name: _RowName = UNSET
+
+
+Panel = (
+    ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel | ControlsPanel | TablePanel
+)
 
 
 class Dashboard(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A page of panels, and the time range and selection with which it opens."""
 
-    version: Literal[1, 2, 3, 4, 5, 6, 7, 8]
+    version: Literal[1, 2, 3, 4, 5, 6, 7, 8, 9]
     name: Annotated[str, Meta(max_length=100)]
     last_s: Annotated[int, Meta(ge=60, le=3660 * 86_400)] = 86_400
     range: CalendarRange | UnsetType = UNSET
@@ -170,24 +182,24 @@ def _check_selections(dashboard: Dashboard) -> None:
 
 def get_stream(panel: Panel) -> str:
     """Return the table or view of a job whose columns the panel shows, or ""."""
-    if isinstance(panel, ChartPanel | ValuePanel):
+    if isinstance(panel, ChartPanel | ValuePanel | TablePanel):
         return panel.stream or ""
     return ""
 
 
 def get_row_name(panel: Panel) -> str | None:
     """Return the `name` of the job's rows that the panel shows, or None if it takes all."""
-    if isinstance(panel, ChartPanel | ValuePanel):
+    if isinstance(panel, ChartPanel | ValuePanel | TablePanel):
         return panel.name or None
     return None
 
 
 def group_job_panels(dashboard: Dashboard) -> list[list[int]]:
-    """Return, for each table or view of a job, the indexes of the panels that show it."""
-    indexes: dict[str, list[int]] = {}
+    """Return the indexes of the panels of each download: those that show one table or view, or a Table alone."""
+    indexes: dict[str | int, list[int]] = {}
     for index, panel in enumerate(dashboard.panels):
         if stream := get_stream(panel):
-            indexes.setdefault(stream, []).append(index)
+            indexes.setdefault(index if isinstance(panel, TablePanel) else stream, []).append(index)
     return [*indexes.values()]
 
 
@@ -200,6 +212,8 @@ def _explain_stream_keys(panel: Panel) -> str:
     """Return why the keys about a job's results do not fit together, or ""."""
     adds_up = isinstance(panel, ChartPanel | TotalPanel) and panel.adds_up
     if not get_stream(panel):
+        if isinstance(panel, TablePanel):
+            return "a table needs a `stream`, which is the table or view of a job"
         if get_row_name(panel):
             return "`name` chooses rows of a job, so it needs a `stream`; a panel's heading is its `title`"
         return "`adds_up` needs a `stream`, which is the table or view of a job" if adds_up else ""
@@ -224,6 +238,8 @@ def _normalize_panel(index: int, panel: Panel) -> Panel:
 
 
 def _get_version(dashboard: Dashboard) -> int:
+    if any(isinstance(panel, TablePanel) for panel in dashboard.panels):
+        return 9
     if any(isinstance(panel, ControlsPanel) for panel in dashboard.panels):
         return 8
     if any(map(get_row_name, dashboard.panels)):

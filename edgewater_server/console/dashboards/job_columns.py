@@ -68,7 +68,7 @@ class FileColumn(NamedTuple):
 
 
 def list_job_columns(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
-    """Return the tables and views that panels can show, with their numeric and their text columns."""
+    """Return the tables and views that panels can show, with their columns of numbers, texts and times."""
     jobs = _get_jobs_by_table(snapshot)
     streams = []
     for table in list_tables(snapshot, QueryLimits(LIST_TIMEOUT_S, MEMORY_BYTES), only=jobs, is_confined=True):
@@ -79,8 +79,9 @@ def list_job_columns(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
         fields = [field for field in table.schema if field.name.lower() not in left_out]
         numbers = [field.name for field in fields if _list_number_cells(table.schema, field.name)]
         texts = [field.name for field in fields if _is_text(field.type) and field.name not in numbers]
+        times = [field.name for field in fields if pa.types.is_temporal(field.type) and field.name.lower() != "ts"]
         origin = {"stream": table.name, "job": jobs[table.name], "is_view": table.is_view}
-        streams.append({**origin, "columns": numbers, "text_columns": texts})
+        streams.append({**origin, "columns": numbers, "text_columns": texts, "time_columns": times})
     return streams
 
 
@@ -167,8 +168,7 @@ class JobTable:
         device_sets = [column.devices for column in columns if column.devices is not None]
         all_devices = set[str]().union(*device_sets) if len(device_sets) == len(columns) else None
 
-        is_date = any(field.name.lower() == "ts" and pa.types.is_date(field.type) for field in self._schema)
-        cells = ["ts AS ts" if is_date else f"{self.calendar.build_page_time()} AS ts", "device::VARCHAR AS device"]
+        cells = self._select_time_and_device()
         tests = []
         for column in columns:
             cell, is_number = self._select_cell(column.column, with_text=True)
@@ -181,9 +181,34 @@ class JobTable:
             if column.column.lower() != "device":
                 cells.append(f"CASE WHEN {is_shown} THEN {cell} END AS {quote_identifier(column.heading)}")
 
-        start, end = (format_time(self.calendar.convert_bound(at_s)) for at_s in (start_s, end_s))
-        rows = self._filter_rows(start, end, _build_device_test(all_devices))
+        rows = self._filter_span(all_devices, (start_s, end_s), None)
         return f"SELECT {', '.join(cells)} {rows} AND ({' OR '.join(tests)}) ORDER BY ALL"
+
+    def build_table_sql(
+        self, names: Sequence[str], devices: set[str] | None, span: tuple[int, int], row_name: str | None
+    ) -> str:
+        """Return an unordered SELECT of `ts`, `device` and the columns `names`, which keep their types."""
+        cells = self._select_time_and_device()
+        for name in {name.lower(): name for name in names}.values():
+            if name.lower() not in ("ts", "device"):
+                cells.append(f"{self._select_typed_cell(name)} AS {quote_identifier(name)}")
+        return f"SELECT {', '.join(cells)} {self._filter_span(devices, span, row_name)}"
+
+    def count_rows(self, devices: set[str] | None, span: tuple[int, int], row_name: str | None) -> dict[str, int]:
+        """Return the number of rows of each device that has any. None stands for all devices."""
+        rows = self._filter_span(devices, span, row_name)
+        sql = f"SELECT device::VARCHAR AS device, count(*) AS count {rows} GROUP BY ALL LIMIT {BUCKETS_MAX + 1}"
+        return {row["device"]: row["count"] for row in self._run(sql, {})}
+
+    def _select_time_and_device(self) -> list[str]:
+        is_date = pa.types.is_date(self._get_field("ts").type)
+        return ["ts AS ts" if is_date else f"{self.calendar.build_page_time()} AS ts", "device::VARCHAR AS device"]
+
+    def _filter_span(self, devices: set[str] | None, span: tuple[int, int], row_name: str | None) -> str:
+        self.check_row_name(row_name)
+        start, end = (format_time(self.calendar.convert_bound(at_s)) for at_s in span)
+        rows = self._filter_rows(start, end, _build_device_test(devices))
+        return rows if row_name is None else f"{rows} AND {_build_name_test(row_name)}"
 
     def _filter_rows(self, start: str, end: str, device_test: str) -> str:
         # The planner skips files by these plain conditions, also through a view.
@@ -247,12 +272,32 @@ class JobTable:
         return f"""SELECT device, start_s, {", ".join(aggregates)} FROM ({rows}) {join}
             GROUP BY device, start_s ORDER BY start_s LIMIT {BUCKETS_MAX + 1}"""
 
-    def _select_cell(self, name: str, *, with_text: bool) -> tuple[str, bool]:
-        """Return the SQL of a column's value, and whether that is a number."""
+    def _get_field(self, name: str) -> pa.Field:
         field = _find_field(self._schema, name)
         if field is None:
             raise RejectError(f"{self._name} has no column {quote_value(name)}{_suggest(name, self._schema.names)}")
+        return field
 
+    def _select_typed_cell(self, name: str) -> str:
+        """Return the SQL of a column's value as a table shows it. An integer may be an id, so it keeps all digits."""
+        field = self._get_field(name)
+        if not _is_scalar(field.type):
+            raise RejectError(
+                f"the column {name} of {self._name} has the type {field.type}; choose one with numbers, texts or times"
+            )
+
+        column = quote_identifier(field.name)
+        siblings = [
+            cell for cell in _list_siblings(self._schema, field.name) if _is_scalar(self._schema.field(cell).type)
+        ]
+        if siblings or _is_text(field.type):
+            texts = ", ".join(f"{quote_identifier(cell)}::VARCHAR" for cell in (field.name, *siblings))
+            return f"left(coalesce({texts}), {TEXT_CHARACTERS_MAX})"
+        return f"{column}::TIMESTAMPTZ" if pa.types.is_timestamp(field.type) else column
+
+    def _select_cell(self, name: str, *, with_text: bool) -> tuple[str, bool]:
+        """Return the SQL of a column's value, and whether that is a number."""
+        field = self._get_field(name)
         if cells := _list_number_cells(self._schema, field.name):
             numbers = ", ".join(f"{quote_identifier(cell)}::DOUBLE" for cell in cells)
             return f"coalesce({numbers})", True
@@ -260,14 +305,17 @@ class JobTable:
             return f"left({quote_identifier(field.name)}::VARCHAR, {TEXT_CHARACTERS_MAX})", False
         raise RejectError(f"the column {name} of {self._name} has the type {field.type}; choose one with numbers")
 
-    def _run(self, sql: str, parameters: dict[str, object]) -> list[dict[str, Any]]:
+    def query(self, sql: str, parameters: dict[str, object]) -> pa.Table:
+        """Run a SELECT of this table that limits its rows."""
         if (remaining_s := self._limits.remaining_s) == 0:
             raise QueryTimeoutError(f"no time is left to read {self._name}")
         with self._snapshot.stream(
             sql, parameters, timeout_s=remaining_s, memory_bytes=self._limits.memory_bytes, is_confined=True
         ) as result:
-            rows = [row for batch in result for row in batch.to_pylist()]
+            return pa.Table.from_batches(list(result), result.schema)
 
+    def _run(self, sql: str, parameters: dict[str, object]) -> list[dict[str, Any]]:
+        rows: list[dict[str, Any]] = self.query(sql, parameters).to_pylist()
         if len(rows) > BUCKETS_MAX:
             raise RejectError(f"{self._name} gives more than {BUCKETS_MAX:,} values; choose fewer devices")
         return rows
@@ -280,6 +328,8 @@ def _build_value_test(cell: str, *, is_number: bool) -> str:
 def _build_device_test(devices: set[str] | None) -> str:
     if devices is None:
         return "device IS NOT NULL"
+    if not devices:
+        return "false"
     return f"device IN ({', '.join(map(quote_literal, sorted(devices)))})"
 
 
@@ -326,8 +376,15 @@ def _has_device_and_time(schema: pa.Schema) -> bool:
 
 def _list_number_cells(schema: pa.Schema, name: str) -> list[str]:
     """Return the columns that hold the numbers of `name`. A step's values of another type are in sibling columns."""
-    siblings = [sibling for sibling, original in find_siblings(schema.names).items() if original == name]
-    return [cell for cell in (name, *siblings) if _is_number(schema.field(cell).type)]
+    return [cell for cell in (name, *_list_siblings(schema, name)) if _is_number(schema.field(cell).type)]
+
+
+def _list_siblings(schema: pa.Schema, name: str) -> list[str]:
+    return [sibling for sibling, original in find_siblings(schema.names).items() if original == name]
+
+
+def _is_scalar(column_type: pa.DataType) -> bool:
+    return _is_number(column_type) or _is_text(column_type) or bool(pa.types.is_temporal(column_type))
 
 
 def _is_number(column_type: pa.DataType) -> bool:

@@ -1,8 +1,8 @@
 """Build the query that downloads what a saved dashboard's panels show of one table or view of a job.
 
 Guarantees: the result has `ts`, `device` and the panels' columns, and a column has values only for the devices and the
-`name` of its panels. A panel with an unusable column shows nothing, and so adds nothing. The errors of
-`build_query()` and of its query may name tables and others' data, so the caller must conceal them.
+`name` of its panels. A panel with an unusable column shows nothing, and so adds nothing. A Table has a file of its
+own. The errors of `build_query()` and of its query may name tables and others' data, so the caller must conceal them.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ from lake.devices.selector import ALL
 from lake.query.engine import QueryLimits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-from .document import ChartPanel, Dashboard, ValuePanel, get_row_name, get_stream
+from .document import ChartPanel, Dashboard, TablePanel, ValuePanel, get_row_name, get_stream, group_job_panels
 from .fleet import Fleet
 from .job_columns import FileColumn, JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices, shows_text
+from .table_panel import find_table_devices
 from .view import parse_view
 
 __all__ = ["JobDownload", "JobQuery"]
@@ -50,26 +51,42 @@ class JobDownload:
     ) -> None:
         if params.get("stream"):
             raise RejectError("give either dashboard= or stream=")
-        self._panels = _choose_panels(dashboard, params.get("panel"))
+        panels = _choose_panels(dashboard, params.get("panel"))
+        self._first = panels[0]
+        self._panels = [panel for panel in panels if isinstance(panel, _JobPanel)]
         self._view = parse_view(params, dashboard)
         self.fleet = fleet
         self.timezone = timezone
         self.span = round_range(*self._view.resolve_range(now_s, timezone))
 
-        first = self._panels[0]
-        self.title = f"{dashboard.name} {first.title or _list_names(first)[0]}"[:_TITLE_CHARACTERS_MAX]
+        subject = self._first.title or _list_names(self._first)[0]
+        self.title = f"{dashboard.name} {subject}"[:_TITLE_CHARACTERS_MAX]
 
     def build_query(self, snapshot: InternalSnapshot) -> JobQuery | None:
         """Return the query, or None if the table has no rows yet or no device is selected."""
-        stream = get_stream(self._panels[0])
+        stream = get_stream(self._first)
         limits = QueryLimits(TIMEOUT_S, MEMORY_BYTES, started_s=time.monotonic())
         table = open_job_table(snapshot, stream, limits, self.timezone)
-        if table is None or not (columns := self._choose_columns(table)):
+        if table is None or not (sql := self._build_sql(table)):
             return None
 
         note = explain_expired_rows(snapshot.with_timezone(self.timezone), table, stream, self.span[0])
         warning = table.calendar.explain_zones(*self.span)
-        return JobQuery(table.build_rows_sql(columns, *self.span), table.timezone, note, warning)
+        return JobQuery(sql, table.timezone, note, warning)
+
+    def _build_sql(self, table: JobTable) -> str:
+        """Return the SELECT, or "" if no device is selected."""
+        panel = self._first
+        if not isinstance(panel, TablePanel):
+            columns = self._choose_columns(table)
+            return table.build_rows_sql(columns, *self.span) if columns else ""
+
+        selector = (panel.selection or self._view.selection).to_selector()
+        row_name = get_row_name(panel)
+        devices = find_table_devices(table, self.fleet, selector, self.span, row_name)
+        if devices == set():
+            return ""
+        return f"{table.build_table_sql(panel.columns, devices, self.span, row_name)} ORDER BY ALL"
 
     def _choose_columns(self, table: JobTable) -> list[FileColumn]:
         """Return a column of the file for each column and `name` that the panels show."""
@@ -116,12 +133,12 @@ class JobDownload:
         return {device for device, _ in buckets if self.fleet.is_selected(selector, device)}
 
 
-def _choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[_JobPanel]:
-    """Return the panels that show the same table as the chosen one, which by default is the first of a job."""
+def _choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[_JobPanel | TablePanel]:
+    """Return the panels that share a file with the chosen one, which by default is the first of a job."""
     panels = {
         str(index): panel
         for index, panel in enumerate(dashboard.panels)
-        if isinstance(panel, _JobPanel) and panel.stream
+        if isinstance(panel, _JobPanel | TablePanel) and panel.stream
     }
     if not panels:
         raise RejectError("this dashboard shows no results of jobs; leave out dashboard= to download readings")
@@ -130,8 +147,9 @@ def _choose_panels(dashboard: Dashboard, chosen_index: str | None) -> list[_JobP
             f"panel={quote_value(chosen_index)} shows no results of jobs; choose from {', '.join(panels)}"
         )
 
-    chosen = panels[chosen_index or next(iter(panels))]
-    return [panel for panel in panels.values() if panel.stream == chosen.stream]
+    chosen = int(chosen_index or next(iter(panels)))
+    indexes = next(group for group in group_job_panels(dashboard) if chosen in group)
+    return [panels[str(index)] for index in indexes]
 
 
 def _list_usable_panels(table: JobTable, panels: list[_JobPanel]) -> list[_JobPanel]:
@@ -153,5 +171,7 @@ def _list_usable_panels(table: JobTable, panels: list[_JobPanel]) -> list[_JobPa
     return usable
 
 
-def _list_names(panel: _JobPanel) -> tuple[str, ...]:
+def _list_names(panel: _JobPanel | TablePanel) -> tuple[str, ...]:
+    if isinstance(panel, TablePanel):
+        return panel.columns
     return panel.readings if isinstance(panel, ChartPanel) else (panel.reading,)

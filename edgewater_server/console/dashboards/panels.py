@@ -56,6 +56,7 @@ from .document import (
     Panel,
     SqlPanel,
     StatePanel,
+    TablePanel,
     TotalPanel,
     ValuePanel,
     get_stream,
@@ -68,6 +69,7 @@ from .histories import NUMBER_TABLES, STATE_TABLES, Histories
 from .job_delays import select_delays
 from .job_panels import JobPanelReader, TimeGrid
 from .pacing import PAUSE_MAX_S
+from .table_panel import read_table_panel
 from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
@@ -175,6 +177,8 @@ class _PanelReader:
         try:
             match panel:
                 case ChartPanel() | ValuePanel() if panel.stream:
+                    return self._read_job_result(panel)
+                case TablePanel():
                     return self._read_job_result(panel)
                 case ChartPanel():
                     return self._read_chart(panel)
@@ -370,11 +374,15 @@ class _PanelReader:
         finally:
             self._sql_left_s -= time.monotonic() - started_s - count_lost_s(started_s)
 
-    def _read_job_result(self, panel: ChartPanel | ValuePanel) -> dict[str, Any]:
-        reader = JobPanelReader(self._sql_snapshot, self._fleet, self._view, self._grid, panel)
+    def _read_job_result(self, panel: ChartPanel | ValuePanel | TablePanel) -> dict[str, Any]:
+        snapshot, fleet, view = self._sql_snapshot, self._fleet, self._view
         try:
             with self._spend_sql_time("choose a shorter range, or let the job store its results") as timeout_s:
-                result = reader.read(QueryLimits(timeout_s, MEMORY_BYTES, started_s=time.monotonic()))
+                limits = QueryLimits(timeout_s, MEMORY_BYTES, started_s=time.monotonic())
+                if isinstance(panel, TablePanel):
+                    result = read_table_panel(snapshot, fleet, view, (self._start, self._end), panel, limits)
+                else:
+                    result = JobPanelReader(snapshot, fleet, view, self._grid, panel).read(limits)
         except EdgewaterError as error:
             if self._fleet.visible is None:
                 raise

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from edgewater.errors import RejectError
 
-from .document import ChartPanel, ControlsPanel, Dashboard, Panel, SqlPanel, ValuePanel, decode_dashboard
+from .document import ChartPanel, ControlsPanel, Dashboard, Panel, SqlPanel, TablePanel, ValuePanel, decode_dashboard
 
 if TYPE_CHECKING:
     from .fleet import Fleet
@@ -49,6 +49,8 @@ def hide_selectors(dashboard: Dashboard) -> Dashboard:
 def _hide_selector(panel: Panel) -> Panel:
     if isinstance(panel, ChartPanel | ValuePanel):
         return replace(panel, device="", devices=UNSET, stream=UNSET, name=UNSET)
+    if isinstance(panel, TablePanel):
+        return replace(panel, devices=UNSET, stream=UNSET, name=UNSET)
     if isinstance(panel, ControlsPanel):
         return replace(panel, devices=UNSET, controls=())
     return replace(panel, devices=UNSET)

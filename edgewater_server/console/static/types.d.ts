@@ -289,7 +289,7 @@ declare namespace Api {
 
   // Dashboards
 
-  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms" | "controls";
+  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms" | "controls" | "table";
   type SqlView = "table" | "chart" | "bars" | "number";
   interface Panel {
     kind: PanelKind;
@@ -309,12 +309,14 @@ declare namespace Api {
     sql?: string;
     show?: SqlView;
     controls?: string[];
+    columns?: string[];
   }
   interface JobTable {
     stream: string;
     job: string;
     columns: string[];
     text_columns: string[];
+    time_columns: string[];
   }
   interface Dashboard {
     version: number;
@@ -440,8 +442,26 @@ declare namespace Api {
     note: string;
     more: number;
   }
+  interface TableRow {
+    device: string;
+    cells: string[];
+  }
+  interface TableResult extends Computed {
+    /** The first is `ts`. */
+    columns: QueryResult["columns"];
+    rows: TableRow[];
+    devices: Record<string, { label: string; units: string[] }>;
+    note: string;
+    more: number;
+  }
   type PanelResult =
-    ChartResult | ValuesResult | SqlResult | AlarmsResult | ControlsResult | { error: string; refresh_s: number };
+    | TableResult
+    | ChartResult
+    | ValuesResult
+    | SqlResult
+    | AlarmsResult
+    | ControlsResult
+    | { error: string; refresh_s: number };
   interface DashboardData extends StoredDashboard, Computed {
     device: string;
     site: string;

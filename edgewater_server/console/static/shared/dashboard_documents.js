@@ -23,8 +23,8 @@ export function getSavedRange({ range, last_s: lastS }) {
 }
 
 /** @param {Api.Panel} panel */
-export function getPanelTitle({ title, kind, readings, reading, name }) {
-  const subject = [readings?.join(", ") ?? reading, name && `(${name})`].filter(Boolean).join(" ");
+export function getPanelTitle({ title, kind, readings, reading, columns, name }) {
+  const subject = [(readings ?? columns)?.join(", ") ?? reading, name && `(${name})`].filter(Boolean).join(" ");
   if (kind === "total") {
     return title || `${subject} in this time range`;
   }
@@ -40,6 +40,6 @@ export function getPanelTitle({ title, kind, readings, reading, name }) {
  */
 export function getDataKey(panel) {
   const { kind, readings, reading, stream, name, adds_up: addsUp, device, devices, sql, every, controls } = panel;
-  const source = { readings, reading, stream, name, adds_up: addsUp, controls };
+  const source = { readings, reading, stream, name, adds_up: addsUp, controls, columns: panel.columns };
   return JSON.stringify({ kind, ...source, device: device || undefined, devices, sql, every });
 }

@@ -60,7 +60,9 @@ function listDownloads({ id, dashboard: { panels }, downloads = [] }) {
     name: [...new Set(indexes.map((index) => getPanelTitle(panels[index])))].join(", "),
     params: { dashboard: id, panel: String(indexes[0]) },
   }));
-  const showsReadings = panels.filter((panel) => panel.reading || panel.readings).length > downloads.flat().length;
+  const showsReadings = panels.some(
+    (panel, index) => (panel.reading || panel.readings) && !downloads.flat().includes(index),
+  );
   return showsReadings ? [READINGS, ...results] : [...results, READINGS];
 }
 

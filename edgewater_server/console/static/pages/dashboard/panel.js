@@ -1,6 +1,7 @@
 // The frame of one panel, and the choice of its content.
 
 import { getPanelTitle } from "../../shared/dashboard_documents.js";
+import { useRequest } from "../../shared/hooks.js";
 import { html } from "../../shared/preact.js";
 import { Age, mark, safeLines, safeText } from "../../shared/text.js";
 import { isOutside } from "../../shared/value_tiles.js";
@@ -24,8 +25,18 @@ const CONTENTS = {
   sql: SqlPanel,
   alarms: AlarmsPanel,
   controls: ControlsPanel,
+  table: loadOnDemand(() => import("./panels/table.js")),
 };
 const NARROW_WIDTH_MAX = 3;
+
+/** @param {() => Promise<{ default: unknown }>} load */
+function loadOnDemand(load) {
+  return (/** @type {object} */ props) => {
+    const { data, error } = useRequest(load, []);
+    const failure = error && html`<p class="problem">This panel could not be loaded. Reload the page.</p>`;
+    return data ? html`<${data.default} ...${props} />` : html`<${Body}>${failure}<//>`;
+  };
+}
 
 /** @param {{ panel: Api.Panel, result?: Api.PanelResult }} props */
 function Content(props) {

@@ -11,7 +11,7 @@ import { emptyNote } from "./panels/body.js";
 import { ReadingFields } from "./reading_fields.js";
 
 /** @import { Selection, View } from "./data.js" */
-/** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading">>} Fields The fields of all kinds of panels. */
+/** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading" | "columns">>} Fields The fields of all kinds of panels. */
 /** @typedef {{ fields: Fields, change: (changes: Partial<Fields>) => void }} FieldProps */
 
 const KINDS = Object.entries({
@@ -20,6 +20,7 @@ const KINDS = Object.entries({
   gauge: "Gauge",
   state: "State",
   total: "Total",
+  table: "Table",
   sql: "SQL",
   alarms: "Alarms",
   controls: "Controls",
@@ -57,7 +58,7 @@ function toFields(panel) {
     show = "table",
     controls = [],
   } = panel ?? {};
-  const readings = panel?.readings ?? (reading ? [reading] : []);
+  const readings = panel?.readings ?? panel?.columns ?? (reading ? [reading] : []);
   return {
     kind,
     title,
@@ -96,6 +97,7 @@ function toPanel(fields, original) {
     gauge: { ...value, min, max },
     state: value,
     total: { ...value, adds_up: addsUp },
+    table: { columns: readings, stream, name },
     sql: { sql, show },
     alarms: {},
     controls: { controls: fields.controls },
@@ -111,20 +113,29 @@ function quoteWord(word) {
 }
 
 /** @param {Fields} fields */
-function findProblem({ kind, readings, stream, adds_up: addsUp, min, max, sql }) {
+function findProblem(fields) {
+  const { kind, min, max, sql } = fields;
   if (kind === "sql") {
     return sql.trim() ? "" : "Write a query.";
   }
   if (kind === "gauge" && min != null && max != null && min >= max) {
     return "The scale must end above its start.";
   }
-  if (kind === "chart" && readings.length > READINGS_MAX) {
-    return `A chart can have at most ${READINGS_MAX} readings.`;
+  return KINDS_WITHOUT_READINGS.includes(kind) ? "" : findReadingProblem(fields);
+}
+
+/** @param {Fields} fields */
+function findReadingProblem({ kind, readings, stream, adds_up: addsUp }) {
+  if (kind === "table" && !stream) {
+    return "Choose a job’s table or view as the source. It needs the columns device and ts.";
+  }
+  if ((kind === "chart" || kind === "table") && readings.length > READINGS_MAX) {
+    return `A ${kind} can have at most ${READINGS_MAX} ${stream ? "columns" : "readings"}.`;
   }
   if (kind === "state" && stream) {
     return "A state cannot show a job’s column. Choose Value, or a reading.";
   }
-  if (!KINDS_WITHOUT_READINGS.includes(kind) && !readings.length) {
+  if (!readings.length) {
     return stream ? "Choose a column." : "Choose a reading.";
   }
   if (kind === "total" && stream && !addsUp) {
@@ -240,6 +251,7 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
           <${DevicesField} fields=${fields} change=${change} answer=${answer} />
           ${kind === "alarms" && html`<p class="soft">Lists the open alarms of the selected devices.</p>`}
           ${kind === "total" && html`<p class="soft">Shows ${totalMeaning} in the time range.</p>`}
+          ${kind === "table" && html`<p class="soft">Lists a job’s rows: time, device and the chosen columns.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
           ${kind === "controls" && html`<${ControlFields} fields=${fields} change=${change} />`}
           ${!KINDS_WITHOUT_READINGS.includes(kind) && html`<${ReadingFields} fields=${fields} change=${change} />`}

@@ -35,7 +35,10 @@ async function loadJobTables() {
  * @param {Api.PanelKind} kind
  */
 function listColumns(table, kind) {
-  const { columns = [], text_columns: textColumns = [] } = table ?? {};
+  const { columns = [], text_columns: textColumns = [], time_columns: timeColumns = [] } = table ?? {};
+  if (kind === "table") {
+    return [...new Set([...columns, ...textColumns, ...timeColumns])];
+  }
   return kind === "value" ? [...columns, ...textColumns] : columns;
 }
 
@@ -47,7 +50,7 @@ function SourceField({ fields, change, tables }) {
     <label class="field">
       <span>Source</span>
       <select id="source" value=${fields.stream} onChange=${choose}>
-        <option value="">Readings</option>
+        <option value="">${fields.kind === "table" ? "Choose…" : "Readings"}</option>
         <optgroup label="Tables and views of jobs, with device and ts">
           ${tables.map(({ stream, job }) => html`<option value=${stream}>${stream} (job ${job})</option>`)}
           ${isUnlisted && html`<option value=${fields.stream}>${fields.stream}</option>`}
@@ -93,8 +96,8 @@ function AddsUpField({ fields: { adds_up: addsUp }, change }) {
 function NamesField({ fields: { kind, stream, readings }, change, known }) {
   const [typed, setTyped] = useState("");
   const text = typed.trim();
-  const isChart = kind === "chart";
-  const chosen = isChart ? readings : readings.slice(0, 1);
+  const takesSeveral = kind === "chart" || kind === "table";
+  const chosen = takesSeveral ? readings : readings.slice(0, 1);
   const matches = known.filter((name) => name.toLowerCase().includes(text.toLowerCase()));
   const names = [
     ...new Set([known.includes(text) ? text : "", ...matches.slice(0, READINGS_LISTED), ...chosen, text]),
@@ -104,7 +107,7 @@ function NamesField({ fields: { kind, stream, readings }, change, known }) {
     const toggled = chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name];
     // That a cost adds up says nothing about the ratio in the next column.
     const isOtherColumn = chosen.length > 0 && !chosen.includes(name);
-    change({ readings: isChart ? toggled : [name], ...(isOtherColumn && { adds_up: false }) });
+    change({ readings: takesSeveral ? toggled : [name], ...(isOtherColumn && { adds_up: false }) });
     setTyped("");
   };
   const chooseFirst = (/** @type {KeyboardEvent} */ event) => {
@@ -123,9 +126,12 @@ function NamesField({ fields: { kind, stream, readings }, change, known }) {
       <//>
     `,
   );
+  if (kind === "table" && !stream) {
+    return null;
+  }
   const noun = stream ? "Column" : "Reading";
   return html`
-    <${Field} name=${isChart ? `${noun}s` : noun}>
+    <${Field} name=${takesSeveral ? `${noun}s` : noun}>
       <input
         aria-label="Find a ${noun.toLowerCase()}"
         placeholder="Find a ${noun.toLowerCase()}, or type its name"

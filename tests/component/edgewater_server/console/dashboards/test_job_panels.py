@@ -189,7 +189,8 @@ def test_panel_says_that_its_table_or_view_was_renamed_or_removed(tmp_path: Path
 def test_list_has_the_tables_and_views_of_jobs_with_device_and_time(snapshot: InternalSnapshot) -> None:
     streams = {item.pop("stream"): item for item in list_job_columns(snapshot)}
     assert list(streams) == ["costs", "dated", "gaps", "kept", "plain", "viewed"]
-    assert streams["costs"] == {"job": "energy", "is_view": False, "columns": ["cost"], "text_columns": ["tariff"]}
+    columns = {"columns": ["cost"], "text_columns": ["tariff"], "time_columns": []}
+    assert streams["costs"] == {"job": "energy", "is_view": False, **columns}
 
 
 def test_day_of_a_view_is_read_confined_from_one_file(

@@ -16,7 +16,7 @@ export function parseNumber(text) {
 
 /**
  * Return a function that shortens the cells of one column. Whole numbers stay as they are: they may be ids or years.
- * @param {Api.QueryResult} result
+ * @param {Pick<Api.QueryResult, "columns" | "rows">} result
  * @param {number} index
  * @param {string} zone
  */
