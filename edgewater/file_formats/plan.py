@@ -191,6 +191,11 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     first_unclear_line: int = 0
     """In a recording, the first line with a time that a change of the clocks repeats or skips, or 0 if there is none.
     Releases up to 0.6 did not set it, and read such times in another way."""
+    has_lists: bool = False
+    """In a recording, whether a message lists several times of a series in the repeated hour. Releases up to 0.7 did
+    not set it, and read such lists in another way."""
+    ordered_topics: tuple[str, ...] = ()
+    """In a recording, the topics whose messages are in order, and whose rare series follow that order."""
 
     @property
     def series_order(self) -> SeriesOrder:

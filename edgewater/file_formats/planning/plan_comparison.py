@@ -47,7 +47,7 @@ def _describe_order(plan: Plan) -> str:
 
 def describe_plan_change(old: Plan, new: Plan) -> str:
     """Name the decision that is most likely to explain why two plans give other readings."""
-    if old.time.first_unclear_line != new.time.first_unclear_line:
+    if (old.time.first_unclear_line, old.time.has_lists) != (new.time.first_unclear_line, new.time.has_lists):
         return "an earlier release read local times at a change of the clocks in another way"
 
     decisions = [

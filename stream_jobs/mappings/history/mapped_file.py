@@ -28,19 +28,17 @@ from edgewater.protocol.time_units import TIME_UNITS, TimeUnit, guess_time_unit
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_file import TomlFile
-from edgewater.system.repeated_hour import RepeatedHour, SeriesOrder
 from edgewater.system.zone_offsets import describe_skipped_time
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.decoding.item_order import KeyedItem, find_series_order, list_series_keys, resolve_item
 from stream_jobs.mappings.decoding.line_decoder import UNTIMED
-from stream_jobs.mappings.decoding.payload_times import load_offsets
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
 
 from .annotated_csv import is_annotated_header, read_annotated_csv
 from .messages import Message, find_timestamps, read_line_protocol, read_recording
+from .recording_times import DecodedMessage, RecordingTimes, plan_local_times
 
 __all__ = ["MappedFile", "open_line_protocol", "open_mapped_file"]
 
@@ -102,15 +100,15 @@ class MappedFile:
         self._mapping = dataclasses.replace(mapping, rules=rules)
         self._payload_bytes_max = payload_bytes_max
         self._timezone = mapping.rules[0].timezone
-        self._takes_names_from_fields = any(
+        self._shares_device_clock = not any(
             rule.reading.fields or (rule.prefix and rule.prefix.fields) for rule in rules
         )
         self._precision = ""
         """The unit of the timestamps if the file is line protocol, and otherwise empty."""
-        self._start_reading(SeriesOrder())
+        self._start_reading(TimePlan(indexes=()))
 
-    def _start_reading(self, order: SeriesOrder) -> None:
-        self._hour = RepeatedHour(load_offsets(self._timezone), order)
+    def _start_reading(self, time: TimePlan) -> None:
+        self._times = RecordingTimes(self._timezone, time, shares_device_clock=self._shares_device_clock)
         self._decoder = MessageDecoder(self._mapping, self._payload_bytes_max)
         self._unmapped = 0
         self._first_unmapped = 0
@@ -135,7 +133,10 @@ class MappedFile:
         if kind == _LINE_PROTOCOL:
             return self._plan_time_unit(plan, content, options.time_unit)
         if kind == _RECORDING and self._timezone != "UTC":
-            return msgspec.structs.replace(plan, time=self._plan_local_times(plan))
+            time = plan_local_times(
+                self._timezone, lambda: self._decode_recording(plan), shares_device_clock=self._shares_device_clock
+            )
+            return msgspec.structs.replace(plan, time=time)
         return plan
 
     def _detect_kind(self, first_line: str) -> str:
@@ -196,32 +197,13 @@ class MappedFile:
                 notes += (f"the timestamps are taken as {TIME_UNITS[guess]} (--time-unit)",)
         return msgspec.structs.replace(plan, time=msgspec.structs.replace(plan.time, unit=unit), notes=notes)
 
-    def _plan_local_times(self, plan: Plan) -> TimePlan:
-        """Decode the recording to find the directions of its series, and its first repeated or skipped time."""
-        first_unclear_line = 0
-
-        def read_items() -> Iterator[KeyedItem]:
-            nonlocal first_unclear_line
-            self._start_reading(SeriesOrder())
-            for message in self._read_messages(plan):
-                try:
-                    items = self._decode(message, BatchBuilder())
-                except DecodeError:
-                    continue  # `read_batches()` reports it.
-                for item in items:
-                    if item.dst_time and (item.dst_time.is_repeated or item.dst_time.is_skipped):
-                        first_unclear_line = first_unclear_line or message.line
-                    yield self._add_keys(message.topic, item, is_alone=len(items) == 1)
-
-        order = find_series_order(self._timezone, read_items)
-        return msgspec.structs.replace(plan.time, **order._asdict(), first_unclear_line=first_unclear_line)
-
-    def _add_keys(self, topic: str, item: DecodedItem, *, is_alone: bool) -> KeyedItem:
-        keys = dict.fromkeys(list_series_keys(topic, item), True)
-        # Such messages are like the rows of a wide table, in which a rare reading follows the device's clock.
-        if is_alone and not self._takes_names_from_fields:
-            keys[f"{topic}\n{item.device}"] = False
-        return KeyedItem(item, keys)
+    def _decode_recording(self, plan: Plan) -> Iterator[DecodedMessage]:
+        self._start_reading(plan.time)
+        for message in self._read_messages(plan):
+            try:
+                yield DecodedMessage(message.line, message.topic, self._decode(message, BatchBuilder()))
+            except DecodeError:
+                continue  # `read_batches()` reports it.
 
     def read_batches(self, plan: Plan, after: FilePosition) -> Iterator[FileBatch]:
         batches = self._build_batches(plan, after.line)
@@ -240,7 +222,7 @@ class MappedFile:
         return read_recording(lines, is_hex=self._mapping.format in _BINARY_FORMATS)
 
     def _build_batches(self, plan: Plan, after_line: int) -> Iterator[FileBatch]:
-        self._start_reading(plan.time.series_order)
+        self._start_reading(plan.time)
         self._precision = plan.time.unit if plan.table.format == _LINE_PROTOCOL else ""
         builder = BatchBuilder()
         line = after_line
@@ -274,16 +256,13 @@ class MappedFile:
             return
 
         builder.rows += 1
-        for item in items:
+        for item, time_us in zip(items, self._times.resolve_message(message.topic, items), strict=True):
             if item.dst_time and item.dst_time.is_skipped:
                 builder.reject(
                     message.line, message.text, describe_skipped_time(item.dst_time.local_us, self._timezone)
                 )
                 continue
 
-            time_us = item.time_us
-            if item.dst_time:
-                time_us = resolve_item(self._hour, self._add_keys(message.topic, item, is_alone=len(items) == 1))
             device = item.device if self._names_devices else None
             for name, number in item.readings.items():
                 builder.add(device, time_us, name, number)
@@ -325,7 +304,7 @@ class MappedFile:
             for device, (first, second) in collisions
         ]
         notes += self._decoder.lines.warnings.values()
-        if self._hour.has_extra_steps:
+        if self._times.is_doubtful:
             notes.append("a series steps back several times in autumn's repeated hour, so its times may be an hour off")
         if self._unmapped:
             count = count_of(self._unmapped, "message")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections import Counter
 from datetime import UTC, datetime, timedelta
@@ -10,10 +11,11 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
-from edgewater.file_formats import Question
+from edgewater.file_formats import FileOptions, FilePosition, Question
 from edgewater.file_formats.plan import TimePlan
 from edgewater.file_formats.reading import row_source
 from stream_jobs.mappings.history.mapped_file import open_mapped_file
+from stream_jobs.mappings.history.recording_times import RecordingTimes
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 CHANGE = datetime(2025, 10, 26, 1, tzinfo=UTC)
@@ -107,6 +109,71 @@ def test_series_continue_from_one_message_with_several_items_to_the_next(harness
     assert_true_times(harness, 2 * len(NIGHT))
 
 
+def list_windows(step, size, stride):
+    """Return the minutes of messages that each have `size` readings, of which `stride` are new."""
+    minutes = range(-240, 240, step)
+    return [minutes[max(0, end - size) : end] for end in range(stride, len(minutes) + 1, stride)]
+
+
+def read_times(harness, messages, keys=""):
+    """Return each reading's stored time and its true one, without importing it."""
+    _, source = write_recording(harness, messages, keys)
+    batches = source.read_batches(source.plan(FileOptions()), FilePosition())
+    rows = [row for batch in batches for part in batch.numbers for row in zip(part.ts_us, part.values, strict=True)]
+    assert rows
+    assert not source.list_notes()
+    return [ts_us for ts_us, _ in rows], [to_us(int(minute)) for _, minute in rows]
+
+
+@pytest.mark.parametrize("item_order", [1, -1])
+@pytest.mark.parametrize("step", [5, 20, 30, 60])
+def test_messages_list_their_items_in_either_direction(harness, step, item_order):
+    for size, message_order in itertools.product([2, 3, 4, 5, 7, 12, 14, 19], [1, -1]):
+        windows = list_windows(step, size, size)[::message_order] or [range(-240, 240, step)]
+        stored, true = read_times(harness, [("a", [*map(build_item, window[::item_order])]) for window in windows])
+        assert stored == true, (size, message_order)
+
+
+@pytest.mark.parametrize("item_order", [1, -1])
+@pytest.mark.parametrize("step", [5, 20, 30, 60])
+def test_messages_that_repeat_earlier_rows_give_them_the_same_times(harness, step, item_order):
+    for size, stride in [(2, 1), (4, 1), (4, 3), (15, 2)]:
+        windows = list_windows(step, size, stride)
+        stored, true = read_times(harness, [("a", [*map(build_item, window[::item_order])]) for window in windows])
+        assert stored == true, (size, stride)
+
+
+@pytest.mark.parametrize("item_order", [1, -1])
+def test_recording_that_begins_in_the_repeated_hour_shows_the_direction_of_its_lists(harness, item_order):
+    windows = [range(start, start + 10, 5) for start in range(-45, 45, 10)]
+    stored, true = read_times(harness, [("a", [*map(build_item, window[::item_order])]) for window in windows])
+    assert stored == true
+
+
+def test_unsorted_lists_keep_their_times_and_get_a_note(harness):
+    messages = [("a", [build_item(window[at]) for at in (1, 3, 0, 2)]) for window in list_windows(5, 4, 4)]
+    path, source = write_recording(harness, messages)
+    harness.run_import(path, "", "", source)
+    assert_true_times(harness, 4 * len(messages))
+    assert "an hour off" in source.list_notes()[0]
+
+
+@pytest.mark.parametrize("is_in_list", [False, True])
+def test_rare_series_follows_a_topic_whose_messages_are_in_order(harness, is_in_list):
+    messages = []
+    for minute in NIGHT:
+        items = [build_item(minute, kind=kind) for kind in (["x", "door"] if minute == 20 else ["x"])]
+        messages += [("a", items)] if is_in_list else [("a", item) for item in items]
+    stored, true = read_times(harness, messages, BY_NAME)
+    assert stored == true
+
+
+def test_late_series_does_not_follow_its_topic(harness):
+    messages = [("a", build_item(minute - lag, kind=kind)) for minute in NIGHT for kind, lag in (("x", 0), ("y", 15))]
+    stored, true = read_times(harness, messages, BY_NAME)
+    assert stored == true
+
+
 @pytest.mark.parametrize(("minutes", "note_count"), [(NIGHT, 0), (NIGHT[::-1], 0), ([-80, -40, -60, -20, 0, 60], 1)])
 def test_series_whose_order_cannot_tell_the_hours_apart_gets_a_note(harness, minutes, note_count):
     path, source = write_recording(harness, build_messages(minutes))
@@ -174,3 +241,18 @@ def test_grown_recording_that_release_06_got_right_continues_without_a_question(
     import_as_release_06(harness, NIGHT[:count], NIGHT[:count])
     import_recording(harness, build_messages(NIGHT))
     assert_true_times(harness, len(NIGHT))
+
+
+def test_grown_recording_whose_lists_release_07_misread_is_corrected(harness, monkeypatch):
+    messages = [("a", [*map(build_item, window[::-1])]) for window in list_windows(20, 2, 2)]
+    path, source = write_recording(harness, messages[:-1])
+    plan = source.plan(FileOptions())
+    old_plan = msgspec.structs.replace(plan, time=msgspec.structs.replace(plan.time, has_lists=False))
+    with monkeypatch.context() as patch:
+        patch.setattr(source, "plan", lambda _: old_plan)
+        patch.setattr(RecordingTimes, "resolve_message", lambda _, __, items: [item.time_us for item in items])
+        harness.run_import(path, "", "", source)
+
+    assert "an earlier release read local times" in import_recording(harness, messages).subject
+    import_recording(harness, messages, overlap="replace")
+    assert_true_times(harness, 2 * len(messages))
