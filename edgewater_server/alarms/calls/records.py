@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from edgewater.protocol.names import get_gateway
+from edgewater.protocol.names import get_gateway, label_device
 from edgewater.status.notices import Notice
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
@@ -145,8 +145,9 @@ def format_alarm_header(record: CallRecord) -> str:
 
 def build_lost_end_notice(record: CallRecord) -> Notice:
     """Warn that the receiver of this start or end call no longer has the call's target."""
+    device = label_device(record.device)
     text = (
-        f"{record.device}: {record.function} gets no end call for alarm {record.alarm} ({record.rule}), because "
+        f"{device}: {record.function} gets no end call for alarm {record.alarm} ({record.rule}), because "
         f"[to.{record.receiver}] was removed or has another target; what it switched stays as it is, so check it"
     )
     name = f"{record.device}/{record.function}/{record.receiver}"

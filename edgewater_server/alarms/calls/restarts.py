@@ -15,6 +15,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from edgewater.protocol.names import label_device
 from edgewater.status.notices import Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
@@ -223,7 +224,8 @@ class RestartWatch:
                 consequence = f"cannot be repeated yet, because {STALE}"
             else:
                 consequence = "may be undone until it has been repeated"
-            text = f"{record.device}: {record.function} restarted during {_name_alarm(record)}; its call {consequence}"
+            device = label_device(record.device)
+            text = f"{device}: {record.function} restarted during {_name_alarm(record)}; its call {consequence}"
             restarts.append(Restart(target, {start.receiver for start in watched.starts}, will_repeat, text))
         return restarts
 
@@ -233,12 +235,13 @@ class RestartWatch:
         texts = {restart.target: restart.text for restart in self.list_restarts(rules)}
         for target, watched in self._targets.items():
             record = _find_newest_configured(watched, rules)
+            device = label_device(target[0])
             if record is not None and watched.failed_checks >= _FAILED_CHECKS_REPORTED:
                 question = f"whether {record.function} has restarted during {_name_alarm(record)}"
-                texts.setdefault(target, f"{record.device}: cannot check {question}: {watched.check_error}")
+                texts.setdefault(target, f"{device}: cannot check {question}: {watched.check_error}")
             elif record is not None and record.detail == STALE and record.is_finished and may_repeat(record, rules):
                 call = f"the call of {record.function} for {_name_alarm(record)}"
-                texts.setdefault(target, f"{record.device}: {call} cannot be repeated yet, because {STALE}")
+                texts.setdefault(target, f"{device}: {call} cannot be repeated yet, because {STALE}")
 
             for start in watched.starts:
                 if start.may_have_run and get_receiver(start, rules) is None:

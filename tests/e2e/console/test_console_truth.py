@@ -107,6 +107,26 @@ def test_small_values_keep_their_digits_and_none_seems_to_be_on_its_limit(browse
     assert list_texts(browser, "td, .figure") == ["1,013.2", "0.45", "0.0001", "1,000,000,000", "220.004"]
 
 
+def test_pages_keep_a_latitude_and_show_the_name_that_an_id_encodes(browser, stack):
+    device, label = "xn--m0a4erai5c", "Кухня (xn--m0a4erai5c)"
+    write_points(stack.directory, device, "lat", [(time.time() - 1, 48.137154)])
+    stack.devices = [stack.device(device)]
+    stack.write()
+    number = create(stack, {"kind": "value", "reading": "lat"}, {"kind": "chart", "readings": ["lat"]})
+    dashboard = f"dashboard.html?id={number}"
+    places = [
+        ("devices.html?q=кухня", "#list"),
+        (f"device.html?id={device}", "main"),
+        (f"charts.html?d={device}&r=lat", "main table"),
+        (dashboard, "[data-kind=value]"),
+        (dashboard, ".legend"),
+    ]
+    for page, selector in places:
+        open_page(browser, stack, page)
+        wait_for_text(browser, selector, label)
+        wait_for_text(browser, selector, "48.137154")
+
+
 def test_slow_panel_holds_up_no_other_panel_and_no_other_window(browser, stack, monkeypatch):
     release, read_sql = Event(), panels._PanelReader._read_sql
 

@@ -62,6 +62,13 @@ def test_devices_lists_silent_ones_first_then_those_with_a_problem(
     assert [one.get("agent_version") for one in found] == [None, "0.3.1", None, None]
 
 
+def test_devices_shows_the_name_that_an_id_encodes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    device: Any = {"device": "xn--m0a4erai5c", "seen_at": time.time(), "rows": 3}
+    StatusFile(tmp_path / "run", "bridge-devices").write(DevicesStatus(known=1, devices=[device]))
+    assert _run("--dir", str(tmp_path)) == 0
+    assert capsys.readouterr().out.splitlines()[2].split()[:2] == ["xn--m0a4erai5c", "Кухня"]
+
+
 def test_devices_without_a_lake_succeeds_and_suggests_next_steps(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

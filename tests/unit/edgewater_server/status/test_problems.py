@@ -34,6 +34,14 @@ def observe_devices(tracker: PresenceTracker, bridge: str) -> StackObservation:
     return observed(**{f"{bridge}-devices": tracker.status_fields()})
 
 
+def test_problem_has_the_name_that_an_id_encodes_only_in_its_text() -> None:
+    device: Any = {"device": "xn--m0a4erai5c", "seen_at": NOW_S - 400, "rows": 8, "silent": True}
+    observation = observed(**{"bridge-devices": {"known": 1, "silent": 1, "devices": [device]}})
+    (problem,) = build_status_report(observation, None)["problem_details"]
+    assert problem["text"].startswith("device Кухня (xn--m0a4erai5c) is silent")
+    assert (problem["device"], problem["key"]) == ("xn--m0a4erai5c", "device:xn--m0a4erai5c:silent")
+
+
 def test_each_function_keeps_its_key_and_start_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,11 @@ def test_ramp_rises_from_left_to_right_with_labels() -> None:
     assert lines == ["7 % |    ▁▃▆█", "0 % |▁▂▅▇████"]
 
 
+def test_labels_of_a_meter_differ() -> None:
+    lines = render_column_chart([2_500_000.1, 2_500_000.4], height=2)
+    assert [line.split()[0] for line in lines] == ["2500000.4", "2500000"]
+
+
 def test_many_values_are_averaged_to_fit_the_width() -> None:
     lines = render_column_chart(list(range(1000)), width=40, height=3)
     assert all(len(line.partition("|")[2]) == 40 for line in lines)
