@@ -40,6 +40,11 @@ EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-02
 """The time at which a row is evaluated: its timestamp, or its arrival time if the device's clock is clearly wrong."""
 IS_LIVE_SQL = f"r.function IS DISTINCT FROM '{IMPORTED}'"
 """False for imported history."""
+_IS_SPELLING_SQL = (
+    """TRY_CAST(r.text AS DOUBLE) IS NOT NULL AND count(r.value) OVER (PARTITION BY w.series, r.ts) > 0"""
+)
+"""True for a text that only keeps the spelling of a number with the same timestamp, as `007` does for 7."""
+_TWIN_DELAY_MAX = timedelta(seconds=10)
 _START_COLUMNS = (
     Column("series", "long"),
     Column("device", "string"),
@@ -48,7 +53,7 @@ _START_COLUMNS = (
 )
 _JOB_ROW_AHEAD_MAX = timedelta(days=1)
 _RECENT_VALUES = 64
-"""More values than `times` can count."""
+"""More values than `times` can count. A value may have a row in each table."""
 _SUMMARY_ROWS_MAX = 50_000_000
 _SUMMARY_PERIOD_MIN = timedelta(hours=1)
 _DEVICES_IN_SQL_MAX = 1000
@@ -127,6 +132,7 @@ class ValueReader:
         """Yield each series with its values from a wall time on.
 
         A value comes as its time, the value, its arrival time and the era of that. Times are ordered microseconds.
+        One that is stored as both a number and a text comes once, as the number.
         """
         starts_by_stream = defaultdict[str, dict[SeriesKey, datetime]](dict)
         for key, start in starts.items():
@@ -140,14 +146,17 @@ class ValueReader:
     ) -> Iterator[tuple[SeriesKey, Iterable[_Value]]]:
         keys = [*starts]
         devices, names, _ = zip(*keys, strict=True)
-        oldest = min(starts.values())
+        # The two rows of a value are in different batches, and may have arrived at slightly different times.
+        margin = _TWIN_DELAY_MAX if len(tables) > 1 else timedelta()
+        oldest = min(starts.values()) - margin
         columns = [[*range(len(keys))], devices, names, [*starts.values()]]
         start_rows = pa.table(columns, names=[column.name for column in _START_COLUMNS])
 
         sql = f"""SELECT w.series, epoch_us({EVENT_TIME_SQL}) AS time, r.value, epoch_us(r.received_at), r.epoch, r.seq,
                 r.text
             FROM ({self.select(snapshot, stream, tables, {*names})}) r JOIN edgewater_wanted w USING (device, name)
-            WHERE r.received_at >= ? AND time >= epoch_us(w.start)
+            WHERE r.received_at >= ? AND time >= epoch_us(w.start) - {margin // _MICROSECOND}
+            {f"QUALIFY time >= epoch_us(w.start) AND NOT ({_IS_SPELLING_SQL})" if margin else ""}
             ORDER BY w.series, time, r.epoch, r.seq, r."row" """  # noqa: S608 - constants
         relations = [
             *(_select_files_since(snapshot, table, oldest) for table in tables),
@@ -199,7 +208,7 @@ class ValueReader:
             listed = ", ".join(map(quote_literal, devices))
             selected = f"(r.device IN ({listed}) OR {build_gateway_sql('r.device')} IN ({listed}))"
         sql = f"""SELECT device, name, {self.format_range_columns()}, max(time) AS last,
-                list_min(max(time, {_RECENT_VALUES})) AS recent, max(received_at) AS received
+                list_min(max(time, {_RECENT_VALUES * len(tables)})) AS recent, max(received_at) AS received
             FROM (SELECT device, name, value, text, received_at, {EVENT_TIME_SQL} AS time
                 FROM ({self.select(snapshot, stream, tables, names)}) r WHERE {selected} AND r.received_at >= ?) r
             GROUP BY ALL"""  # noqa: S608 - quoted

@@ -194,3 +194,22 @@ def test_alarm_continues_when_holds_false_is_new_to_the_stored_rules(tmp_path: P
     stack.start_service().run_once()
     assert alarms(stack, "since, state") == [(since, "raised")]
     assert len(stack.texts()) == 1
+
+
+@pytest.mark.parametrize(("condition", "expected"), [("equals = 7", [(20, 8)]), ("not_equals = 7", [(8, None)])])
+def test_value_that_is_stored_as_a_number_and_a_text_counts_once(tmp_path: Path, condition: str, expected) -> None:
+    stack = AlarmSetup(tmp_path, RULE.replace('for = "5m"\n', "") + condition + "\n")
+    stack.process.run_once()
+    now = datetime.now(UTC)
+    for minutes_ago, number in ((20, 7.0), (15, 7.0), (8, None)):
+        at = now - timedelta(minutes=minutes_ago)
+        row = {"device": "press", "name": "mode", "ts": at, "received_at": at, "epoch": 1, "row": 0}
+        seq = 1000 - 2 * minutes_ago
+        tables = {"readings_text": pa.Table.from_pylist([{**row, "seq": seq + 1, "value": "007"}], READINGS_TEXT)}
+        if number is not None:  # Without its number, the text is a value of its own.
+            tables["readings"] = pa.Table.from_pylist([{**row, "seq": seq, "value": number}], READINGS)
+        stack.lake.write(tables)
+        stack.process.run_once()
+
+    spans = [tuple(ago and now - timedelta(minutes=ago) for ago in span) for span in expected]
+    assert alarms(stack, "since, until") == spans
