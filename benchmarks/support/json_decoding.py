@@ -20,6 +20,8 @@ from stream_jobs.mappings.definition.config import parse_mappings
 
 START_S = 1_790_000_000
 PLANT_KEYS = 'topic = "plant/+/state"\ndevice = "{1}"\ntime = "at"'
+TASMOTA_KEYS = 'preset = "tasmota"\nignore = ["TempUnit"]'
+"""Older releases drop that field, and a comparison needs the same rows."""
 
 
 def build_one_number(number: int) -> dict[str, Any]:
@@ -35,6 +37,11 @@ def build_five_numbers(number: int) -> dict[str, Any]:
 def build_numbers_and_texts(number: int) -> dict[str, Any]:
     """Return five numbers, a text that repeats and a text that never does."""
     return build_five_numbers(number) | {"mode": ("heat", "cool", "idle")[number % 3], "batch": f"lot-{number}"}
+
+
+def build_quoted_numbers(number: int) -> dict[str, Any]:
+    """Return numbers in quotes that never repeat."""
+    return {"at": START_S + number, "temperature": f"{number / 100:.2f}", "pulses": str(number)}
 
 
 def build_zigbee2mqtt_plug(number: int) -> dict[str, Any]:
@@ -95,8 +102,9 @@ KINDS = {
     "one number": MessageKind(PLANT_KEYS, "plant/{}/state", build_one_number, 1),
     "five numbers": MessageKind(PLANT_KEYS, "plant/{}/state", build_five_numbers, 5),
     "five numbers and two texts": MessageKind(PLANT_KEYS, "plant/{}/state", build_numbers_and_texts, 7),
+    "two quoted numbers": MessageKind(PLANT_KEYS, "plant/{}/state", build_quoted_numbers, 2),
     "Zigbee2MQTT": MessageKind('preset = "zigbee2mqtt"', "zigbee2mqtt/{}", build_zigbee2mqtt_plug, 9),
-    "Tasmota": MessageKind('preset = "tasmota"', "tele/{}/SENSOR", build_tasmota_sensor, 13),
+    "Tasmota": MessageKind(TASMOTA_KEYS, "tele/{}/SENSOR", build_tasmota_sensor, 13),
     "five numbers and an array": MessageKind(PLANT_KEYS, "plant/{}/state", build_numbers_and_array, 8),
 }
 

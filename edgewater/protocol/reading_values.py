@@ -76,6 +76,8 @@ def to_reading_value(value: Any, *, numbers_in_text: bool = False) -> ReadingVal
 def convert_declared_string(value: str) -> ReadingValue:
     """Convert a value whose sender has declared it a string. It keeps its text unless its number prints the same.
 
+    An integer above 2^53 always keeps it.
+
     >>> convert_declared_string("007"), convert_declared_string("7")
     (ReadingValue(number=7.0, text='007'), ReadingValue(number=7.0, text=None))
     """
@@ -85,6 +87,8 @@ def convert_declared_string(value: str) -> ReadingValue:
         return EMPTY_TEXT
     if reading.text is not None or word in _WORDS:
         return reading
+    if abs(reading.number or 0) > _EXACT_MAX and _INTEGER.fullmatch(word):
+        return ReadingValue(reading.number, value)
     # Infinite floats reach a mapping as the texts that JSON has for them.
     printed = repr(reading.number).removesuffix(".0").replace("inf", "Infinity")
     return reading if printed == value else ReadingValue(reading.number, check_text(value))

@@ -1,5 +1,7 @@
 """Warn of a rule whose `equals` or `not_equals` has a word that it never sees, because a mapping stores a number.
 
+The reverse is a rule with a number, on a reading that a mapping's `texts` stores as text.
+
 The rule is not translated, because several words may share a number: `ON`, `OPEN` and `LOCK` are all 1.
 
 Limits: only the settings file is read. A mapping counts unless its keys show that it cannot write the rule's reading
@@ -30,14 +32,14 @@ __all__ = ["check_mapped_words"]
 
 def check_mapped_words(rules: AlarmConfig, file: Path) -> dict[str, str]:
     """Return a warning for each rule that misses a word because of a mapping in `file`, by the rule's name."""
-    word_rules = [rule for rule in rules.alarms.values() if any(isinstance(value, str) for value in rule.equals)]
+    word_rules = [rule for rule in rules.alarms.values() if rule.equals]
     if not word_rules:
         return {}
 
     mappings = _load_valid_mappings(file)
     warnings = {}
     for rule in word_rules:
-        if clauses := list(_describe_missed_words(rule, mappings)):
+        if clauses := [*_describe_missed_words(rule, mappings), *_describe_missed_texts(rule, mappings)]:
             verb = "also fires for" if rule.is_negated else "misses"
             warnings[rule.name] = f"{format_rule_setting(rule)} {verb} {', and '.join(clauses)}"
     return warnings
@@ -62,6 +64,27 @@ def _describe_missed_words(alarm: AlarmRule, mappings: Sequence[Mapping]) -> Ite
                 digits = repr(number).removesuffix(".0")
                 yield f"{quote_value(word)}, which mapping {mapping} stores as {digits} (add {digits} to `{key}`)"
                 break
+
+
+def _describe_missed_texts(alarm: AlarmRule, mappings: Sequence[Mapping]) -> Iterator[str]:
+    if any(isinstance(value, str) for value in alarm.equals):
+        return  # A text such as "007" also stands for its number, so a number need not be the user's.
+
+    for mapping in mappings:
+        for rule in mapping.rules:
+            if (
+                _is_text(rule, alarm.reading)
+                and _may_write_reading(mapping, rule, alarm)
+                and _may_name_device(rule, alarm)
+            ):
+                digits = repr(alarm.equals[0]).removesuffix(".0")
+                yield f"{digits}, which mapping {mapping.name} stores as text (write it in quotes, as it is sent)"
+                return
+
+
+def _is_text(rule: MappingRule, reading: str) -> bool:
+    fields = [path for path, name in rule.names.items() if name == reading]
+    return rule.texts is not None and rule.texts.covers(reading, fields)
 
 
 def _list_stored_numbers(alarm: AlarmRule, word: str, mappings: Sequence[Mapping]) -> Iterator[tuple[str, float]]:

@@ -32,6 +32,7 @@ from stream_jobs.mappings.decoding.partial_letters import (
     encode_partial_payload,
     fits_into_letter,
 )
+from stream_jobs.mappings.decoding.spellings import describe_lost_ids
 from stream_jobs.mappings.definition.rules import Mapping
 
 from .counters import MappingCounters
@@ -92,6 +93,7 @@ class MappingMessageHandler:
         self._reported_times_of_receipt = self.counts.times_of_receipt
         self._time_alarm_at_s = 0.0
         self._line_alarms_at_s: dict[str, float] = {}
+        self._reported_spellings = 0
 
         for warning in mapping.warnings:
             alarm(f"mapping {mapping.name}: {warning}")
@@ -354,6 +356,7 @@ class MappingMessageHandler:
             self._report_devices()
             self._report_unread_times()
             self._report_line_warnings()
+            self._report_lost_spellings()
 
     def report_late_activity(self) -> None:
         """Report the devices that a replaced handler has seen. Its successor reports what the counters show."""
@@ -375,6 +378,12 @@ class MappingMessageHandler:
                 self._line_alarms_at_s[kind] = now_s + _TIME_ALARM_INTERVAL_S
                 self._alarm(f"mapping {self.mapping.name}: {warning}")
         warnings.clear()
+
+    def _report_lost_spellings(self) -> None:
+        """Name each reading only once, because its values may as well be measurements that are padded with zeros."""
+        if examples := [*self.decoder.lost_spellings.items()][self._reported_spellings :]:
+            self._reported_spellings += len(examples)
+            self._alarm(f"mapping {self.mapping.name}: {describe_lost_ids(dict(examples))}")
 
     def _report_unread_times(self) -> None:
         """Raise an alert, at most once an hour, if the user has named a time field and rows did not get its time."""

@@ -172,7 +172,7 @@ def test_objects_that_differ_only_in_nesting_keep_their_own_names():
             "tasmota",
             {"Time": "2026-01-02T03:04:05", "DS18B20": {"Id": "03A2", "Temperature": 21}, "TempUnit": "C"},
             {"DS18B20.Temperature": 21},
-            {"DS18B20.Id": "03A2"},
+            {"DS18B20.Id": "03A2", "TempUnit": "C"},
         ),
     ],
 )

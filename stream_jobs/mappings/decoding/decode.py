@@ -24,6 +24,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import itertools
+import math
 from collections.abc import Sequence
 from typing import Any
 
@@ -50,8 +52,9 @@ from .json_fast_path import JsonFastPath, ObjectColumns
 from .line_decoder import DecodedLines, LineDecoder
 from .partial_letters import fits_into_letter
 from .payload_times import DstTime, convert_formatted_time, parse_time, parse_times_us
-from .payloads import BinaryPayloadError, check_payload_size, find_field
+from .payloads import BinaryPayloadError, check_payload_size, decode_text, find_field
 from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
+from .spellings import LostSpellings, looks_like_id
 
 __all__ = ["DecodedItem", "MessageDecoder", "UniformItems"]
 
@@ -63,15 +66,16 @@ _ARRAY_OBJECTS_MIN = 6
 
 
 def _allows_fast_path(rule: MappingRule) -> bool:
-    """Return True if the rule stores the values of one object without scaling, under names that no value changes."""
-    splits_payload = rule.unpack or rule.items
+    """Return True if the rule stores the values of one object as they come, under names that no value changes."""
+    splits_payload = rule.unpack or rule.items or rule.skips
     computes_names = rule.reading.fields or rule.prefix
     has_special_times = rule.time_parts or rule.time_format
-    return not (splits_payload or computes_names or has_special_times or rule.scales)
+    return not (splits_payload or computes_names or has_special_times or rule.scales or rule.texts)
 
 
-def _create_fast_path(rule: MappingRule) -> JsonFastPath:
-    route = TopicRoute(rule, "", "", _ignored_fields(rule.ignore, rule.time, rule.time_parts), FieldKeys.create(rule))
+def _create_fast_path(rule: MappingRule, lost_spellings: LostSpellings) -> JsonFastPath:
+    ignore = _ignored_fields(rule.ignore, rule.time, rule.time_parts)
+    route = TopicRoute(rule, "", "", ignore, FieldKeys.create(rule), lost_spellings)
 
     def read(value: dict[str, Any], reading: str) -> tuple[dict[str, float], int]:
         left_out = LeftOut()
@@ -81,7 +85,7 @@ def _create_fast_path(rule: MappingRule) -> JsonFastPath:
             raise RejectError(left_out.reasons[0])
         return collector.numbers, collector.bytes
 
-    return JsonFastPath(read, route.convert_string, rule.value)
+    return JsonFastPath(read, route.convert_string, rule.value, lost_spellings)
 
 
 @functools.cache
@@ -107,6 +111,7 @@ class MessageDecoder:
         """`only_paths` restricts the result to values that were once left out, as `DecodedItem.left_out_paths`."""
         self.mapping = mapping
         self.device_names = DeviceNames(uses_digests=mapping.device_digests)
+        self.lost_spellings = LostSpellings()
         self._only_paths = only_paths
         self._keys = {id(rule): FieldKeys.create(rule) for rule in mapping.rules}
         self.sparkplug = SparkplugNodes(payload_bytes_max) if mapping.format == "sparkplug" else None
@@ -118,7 +123,7 @@ class MessageDecoder:
         if mapping.stream == READINGS and mapping.format == "json" and only_paths is None:
             for rule in mapping.rules:
                 if _allows_fast_path(rule):
-                    self._fast_paths[id(rule)] = _create_fast_path(rule)
+                    self._fast_paths[id(rule)] = _create_fast_path(rule, self.lost_spellings)
 
     def decode(self, topic: str, payload: bytes, received_us: int, precision: str = "") -> list[DecodedItem]:
         """Return the items of one message, which are none if nothing in it is mapped.
@@ -151,6 +156,8 @@ class MessageDecoder:
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
             value = PARSERS[self.mapping.format](payload)
+            if type(value) is float and (route.rule.texts or payload.isalnum()):
+                value = self._restore_spelling(route.rule, value, payload)
         except BinaryPayloadError as error:
             raise BinaryPayloadError(f"{error}; {describe_binary(topic, payload)}") from None
         except DecodeError:
@@ -162,6 +169,13 @@ class MessageDecoder:
         if items and items[0].left_out:
             return _check_letter_size(items, payload)
         return items
+
+    def _restore_spelling(self, rule: MappingRule, number: float, payload: bytes) -> float | str:
+        """Return the text of a plain value if its spelling matters. JSON takes `1.10` and `12E4` for floats."""
+        if rule.columns or self.mapping.format in ("msgpack", "cbor"):
+            return number
+        text = decode_text(payload)
+        return text if rule.texts or (math.isfinite(number) and looks_like_id(text)) else number
 
     def decode_lines(self, topic: str, payload: bytes, received_us: int) -> DecodedLines:
         """Like `decode()`, for a message of line protocol whose good lines are used even if it has bad ones."""
@@ -200,6 +214,8 @@ class MessageDecoder:
             if route is None:
                 return []
             route, messages = _split_payload(route, topic, value, received_us)
+            if route.rule.skips is not None:
+                messages = [*itertools.filterfalse(route.rule.skips, messages)]
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
 
@@ -342,6 +358,7 @@ class MessageDecoder:
             reading,
             ignore,
             self._keys[id(rule)],
+            self.lost_spellings,
             self._fast_paths.get(id(rule)),
             declares_strings=is_typed,
             keeps_empty_texts=self.mapping.format != "text",

@@ -88,5 +88,5 @@ class FieldKeys:
     @classmethod
     def create(cls, rule: MappingRule) -> FieldKeys | None:
         """Return None if the rule has no entries, so that its messages need no matching."""
-        has_entries = rule.fields or rule.ignore[rule.preset_ignore_count :] or rule.names or rule.scales
+        has_entries = rule.fields or rule.ignore[rule.preset_ignore_count :] or rule.names or rule.scales or rule.texts
         return cls(rule) if has_entries else None

@@ -23,13 +23,13 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.limits import MIB, STRING_BYTES_MAX
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater.protocol.reading_values import ReadingValue
 from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES
 from .payloads import find_field
+from .spellings import LostSpellings
 
-__all__ = ["JsonFastPath", "ObjectColumns"]
+__all__ = ["ConvertedString", "JsonFastPath", "ObjectColumns"]
 
 CACHED_BYTES_MAX = 32 * MIB
 CACHED_STRINGS_MAX = 256
@@ -42,6 +42,8 @@ _parse_object = msgspec.json.Decoder(dict[str, Any]).decode
 _parse_flat = msgspec.json.Decoder(_FlatObject).decode
 _parse_array = msgspec.json.Decoder(list[_FlatObject]).decode
 
+ConvertedString = tuple[float | None, str | None, bool]
+"""A string's number, its text, and whether it looks like an id and loses its spelling. Plain tuples unpack faster."""
 ExtractReadings = Callable[[dict[str, Any], str], tuple[dict[str, float], int]]
 """The general path: takes (object, reading name from the topic) and returns the readings and their size.
 
@@ -78,10 +80,17 @@ class ObjectColumns(NamedTuple):
 class JsonFastPath:
     """The fast path for one rule."""
 
-    def __init__(self, read: ExtractReadings, convert_string: Callable[[str], ReadingValue], value_field: str) -> None:
+    def __init__(
+        self,
+        read: ExtractReadings,
+        convert_string: Callable[[str], ConvertedString],
+        value_field: str,
+        lost_spellings: LostSpellings,
+    ) -> None:
         """If an object has a field at the path `value_field`, the names of its readings come from the topic."""
         self._value_field = value_field
         self._read = read
+        self._lost_spellings = lost_spellings
         self._convert_string = functools.lru_cache(CACHED_STRINGS_MAX)(convert_string)
         self._layouts: dict[tuple[object, ...], _ObjectLayout] = {}
         self._budget = CacheBudget(CACHED_BYTES_MAX, [self._layouts])
@@ -109,12 +118,14 @@ class JsonFastPath:
         for name, index in fields:
             value = values[index]
             if type(value) is str:
-                number, text = self._convert_string(value)
+                number, text, is_id = self._convert_string(value)
                 if number is None and text is not None:
                     texts[name] = text
                     size += READING_BYTES + len(name.encode()) + len(text.encode())
                 elif number is not None and text is None:
                     numbers[name] = number
+                    if is_id:
+                        self._lost_spellings.add(name, value)
                 else:
                     return None  # The string stands for no reading, or for both a number and a text.
             elif -_EXACT_FLOAT_LIMIT < value < _EXACT_FLOAT_LIMIT:

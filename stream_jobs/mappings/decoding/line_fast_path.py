@@ -66,7 +66,7 @@ def can_cache_series(mapping: Mapping) -> bool:
         for template in templates
         for path in template.fields
     )
-    return has_fixed_names and mapping.stream == READINGS and rule.scales is None
+    return has_fixed_names and mapping.stream == READINGS and rule.scales is None and rule.texts is None
 
 
 class SeriesCache:

@@ -1,7 +1,7 @@
 """Select, name and convert the values of a message, as a mapping's rule says. No I/O.
 
-This stage is the same for every preset and format. An entry of `ignore`, `names` or `scale` is first compared with the
-reading's whole name, and then with the other spellings of its field (see `field_keys.py`).
+This stage is the same for every preset and format. An entry of `ignore`, `names`, `texts` or `scale` is first compared
+with the reading's whole name, and then with the other spellings of its field (see `field_keys.py`).
 
 Guarantees: each value becomes a reading, is dropped by the rule, or is listed in `LeftOut`.
 
@@ -12,27 +12,23 @@ from __future__ import annotations
 
 import base64
 import functools
+import re
 import sys
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
 from edgewater.errors import DecodeError, RejectError, quote_value
 from edgewater.limits import KIB
-from edgewater.protocol.reading_values import (
-    EMPTY_TEXT,
-    ReadingValue,
-    check_text,
-    convert_declared_string,
-    to_reading_value,
-)
+from edgewater.protocol.reading_values import check_text, convert_declared_string, to_reading_value
 from stream_jobs.mappings.definition.rules import MappingRule
 from stream_jobs.mappings.vendors.vendor_records import VendorRecord
 
 from .decoded_items import READING_BYTES
 from .field_keys import FieldKeys, PlacedKeys
-from .json_fast_path import JsonFastPath
+from .json_fast_path import ConvertedString, JsonFastPath
 from .payloads import DEPTH_MAX, find_field
 from .reading_names import NAME_BYTES_MAX, shorten_reading_name
+from .spellings import LostSpellings, TextFields, format_number, looks_like_id
 from .units import split_unit
 
 __all__ = ["READINGS_MAX", "LeftOut", "ReadingCollector", "TopicRoute", "describe_too_many_readings"]
@@ -46,6 +42,7 @@ _LEFT_OUT_CHARACTERS_MAX = 1024 * KIB
 _EXACT_INTEGER_MAX = 1 << 53
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 
 
 class TopicRoute(NamedTuple):
@@ -56,21 +53,31 @@ class TopicRoute(NamedTuple):
     reading: str
     ignore: frozenset[str]
     keys: FieldKeys | None
+    lost_spellings: LostSpellings
     fast_path: JsonFastPath | None = None
     declares_strings: bool = False
     keeps_empty_texts: bool = True
     """False for separated text such as `21.5,,40`, which has no other way to leave a value out."""
 
-    def convert_string(self, value: str) -> ReadingValue:
+    def convert_string(self, value: str) -> ConvertedString:
         """Return the reading that a string stands for. Raise RejectError if it cannot be one."""
         rule = self.rule
+        bare = value
         if rule.units and (parts := split_unit(value))[1] in rule.units:
-            value = parts[0]
+            bare = parts[0]
         elif self.declares_strings and value not in rule.values:
-            return convert_declared_string(value)
+            return *convert_declared_string(value), False
         elif not value.strip() and value not in rule.values and self.keeps_empty_texts:
-            return EMPTY_TEXT
-        return to_reading_value(rule.values.get(value, value), numbers_in_text=True)
+            return None, "", False
+        if bare in rule.values:
+            return rule.values[bare], None, False
+
+        number, text = to_reading_value(bare, numbers_in_text=True)
+        if number is None or text is not None:
+            return number, text, False
+        if abs(number) > _EXACT_INTEGER_MAX and _INTEGER.fullmatch(bare.strip()):
+            return number, bare, False
+        return number, None, "." not in value and looks_like_id(value)
 
 
 class LeftOut:
@@ -284,15 +291,15 @@ class ReadingCollector:
         try:
             if not (name.isascii() and 0 < len(name) <= NAME_BYTES_MAX):
                 name = self._fit_name(full_name, path)
-            if type(value) is float:
-                if not _FLOAT_MIN <= value <= _FLOAT_MAX:
-                    raise DecodeError(f"field {quote_value(path)} is beyond what float64 can hold")
-                number: float | None = value
-                text: str | None = None
+            if self._rule.texts is not None and self._is_text(self._rule.texts, value, full_name, path):
+                number: float | None = None
+                text: str | None = self._convert_to_text(value)
+            elif type(value) is float and _FLOAT_MIN <= value <= _FLOAT_MAX:
+                number, text = value, None
             elif type(value) is int and -_EXACT_INTEGER_MAX <= value <= _EXACT_INTEGER_MAX:
                 number, text = float(value), None
             else:
-                number, text = self._convert(value, path, is_named=new_name is not None)
+                number, text = self._convert(value, name, path, is_named=new_name is not None)
             if self._rule.scales is not None and number is not None:
                 spellings = self._list_spellings(name, path) if self._root or self._place else (name, path)
                 number = self._rule.scales.apply(full_name, number, spellings)
@@ -314,7 +321,7 @@ class ReadingCollector:
         return _join(self._place, self._get_field(path))
 
     def _list_spellings(self, name: str, path: str) -> tuple[str, ...]:
-        """Return the other ways in which `scale` may refer to a reading."""
+        """Return the other ways in which `scale` and `texts` may refer to a reading."""
         field = self._get_field(path)
         places = self._keys.places if self._keys is not None and field else ()
         return (name, path, field or path, *(f"{place}.{field}" for place in places))
@@ -333,18 +340,40 @@ class ReadingCollector:
             )
         return shorten_reading_name(name)
 
-    def _convert(self, value: Any, path: str, *, is_named: bool) -> ReadingValue:
-        """Return the reading that a value stands for. Raise RejectError if it cannot be one."""
+    def _convert(self, value: Any, name: str, path: str, *, is_named: bool) -> tuple[float | None, str | None]:
+        """Return the number and the text that a value stands for. Raise RejectError if it cannot be a reading."""
+        if isinstance(value, str):
+            number, text, is_id = self._route.convert_string(value)
+            if is_id:
+                self._route.lost_spellings.add(name, value)
+            return number, text
+        if type(value) is float:
+            raise DecodeError(f"field {quote_value(path)} is beyond what float64 can hold")
         if type(value) is bytes:
             if not is_named:
                 raise DecodeError(f"field {quote_value(path)} is binary; list it in `names` to keep it as base64")
-            return ReadingValue(None, check_text(base64.b64encode(value).decode()) or None)
-        if isinstance(value, str):
-            return self._route.convert_string(value)
-        return to_reading_value(value)
+            return None, check_text(base64.b64encode(value).decode()) or None
+
+        reading = to_reading_value(value)
+        if type(value) is int and reading.text is None:
+            return reading.number, str(value)  # A float can hold it, but would print other digits.
+        return reading
+
+    def _is_text(self, texts: TextFields, value: Any, name: str, path: str) -> bool:
+        """Return True if `texts` lists the value. Binary values and overflowed floats have no text to keep."""
+        if type(value) is bytes or (type(value) is float and not _FLOAT_MIN <= value <= _FLOAT_MAX):
+            return False
+        return texts.covers(name, self._list_spellings(name, path))
+
+    def _convert_to_text(self, value: str | float) -> str | None:
+        if not isinstance(value, str):
+            return format_number(value)
+        if value.strip():
+            return check_text(value)
+        return "" if self._route.keeps_empty_texts else None
 
     def _add(self, name: str, number: float | None, text: str | None) -> None:
-        if self.texts.get(name) == "":  # Of two fields with one name, the empty one gives way.
+        if self.texts and self.texts.get(name) == "":  # Of two fields with one name, the empty one gives way.
             del self.texts[name]
         if name in self.numbers or name in self.texts:
             if text == "":

@@ -19,7 +19,7 @@ _WORK_BYTES_MAX = 20_000_000
 
 
 def find_unused_entries(mapping: Mapping, topic: str, payload: bytes, received_us: int) -> dict[str, list[str]]:
-    """Return the entries of `items`, `fields`, `ignore`, `names` and `scale` that match nothing, by key."""
+    """Return the entries of `items`, `fields`, `ignore`, `names`, `texts` and `scale` that match nothing, by key."""
     rule = mapping.rule_for(topic)
     if rule is None:
         return {}
@@ -55,6 +55,9 @@ def _list_experiments(mapping: Mapping, rule: MappingRule) -> Iterator[tuple[str
             yield "ignore", rule.ignore[index], {"ignore": rule.ignore[:index] + rule.ignore[index + 1 :]}
     for entry in rule.names:
         yield "names", entry, {"names": {field: name for field, name in rule.names.items() if field != entry}}
+    if rule.texts is not None:
+        for entry in rule.texts.entries:
+            yield "texts", entry, {"texts": rule.texts.without(entry)}
     if rule.scales is not None:
         for entry in rule.scales.list_keys():
             yield "scale", entry, {"scales": rule.scales.without(entry)}

@@ -32,6 +32,7 @@ from stream_jobs.mappings.decoding.line_decoder import adapt_to_line_protocol, a
 from stream_jobs.mappings.decoding.payload_times import check_time_format
 from stream_jobs.mappings.decoding.scaling import ReadingScales
 from stream_jobs.mappings.decoding.series_names import SeriesNaming
+from stream_jobs.mappings.decoding.spellings import TextFields
 from stream_jobs.mappings.formats.parsers import FORMATS
 
 from .config_keys import ENTRIES_MAX, KEYS, apply_check, check_keys, format_unknown
@@ -302,6 +303,8 @@ def _apply_overrides(rule: MappingRule, table: TomlTable, columns: tuple[ColumnR
             table.fail(f'names: {field} is {quote_value(name)}; write {field} = "name"', "names", field)
     changes["names"] = {**rule.names, **names}
 
+    if table.values.get("texts"):
+        changes["texts"] = TextFields(table.values["texts"], names.values())
     changes["units"] = tuple(table.values.get("units", ()))
     changes["values"] = {**rule.values, **_parse_numbers(table, "values")}
     changes["scales"] = _parse_scales(table)

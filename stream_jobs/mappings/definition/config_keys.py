@@ -56,6 +56,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "ignore_topics": ("list", "topics to skip; a leading # matches any levels, as in #/set"),
     "names": ("table", "field = name of its reading"),
     "values": ("table", "text = the number it stands for, such as ON = 1"),
+    "texts": ("list", 'fields to store only as text, such as ["card"] for the id "0004417265"'),
     "units": ("list", 'units to drop after a number, such as ["C"] for "21.5 C"'),
     "scale": ("table", 'reading = the factor for its values, as in { temperature = 0.1, "*.voltage" = 0.001 }'),
     "offset": ("table", "reading = the number to add to its values, after the scale"),

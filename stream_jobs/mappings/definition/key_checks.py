@@ -25,7 +25,7 @@ __all__ = [
 ]
 
 _FORMAT_KEYS = ("time", "time_format", "value", "items")
-_READING_KEYS = ("fields", "names", "reading", "value", "prefix", "units", "scale", "offset", "ends_offline")
+_READING_KEYS = ("fields", "names", "reading", "value", "prefix", "texts", "units", "scale", "offset", "ends_offline")
 _TEMPLATE_KEYS = ("device", "reading", "prefix", "time")
 _DASHED_LEVELS = re.compile(r"\{(-?\d{1,3})-(\d{1,3})\}")
 _FLAT_PRESETS = ("senml", "telegraf")
@@ -79,7 +79,7 @@ def find_useless_keys(values: Map[str, Any], preset: str, rules: Sequence[Mappin
 def find_useless_entries(values: Map[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the key and a description for each entry that `ignore` contradicts."""
     ignored = {*values.get("ignore", ())}
-    for key in ("fields", "names"):
+    for key in ("fields", "names", "texts"):
         for entry in values.get(key, ()):
             if entry in ignored:
                 yield key, f"{quote_value(entry)} in `{key}` has no effect, because `ignore` drops that field"

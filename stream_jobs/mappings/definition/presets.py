@@ -79,7 +79,7 @@ def _tasmota_rules(device: str) -> tuple[MappingRule, ...]:
     return (
         MappingRule(topic="+/+/#/LWT", device=name, identity=identity, values=_AVAILABILITY_VALUES),
         *(
-            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("Time", "TempUnit"))
+            MappingRule(topic=f"+/+/#/{kind}", device=name, identity=identity, time="Time", ignore=("Time",))
             for kind in ("SENSOR", "STATE", "RESULT", *_TASMOTA_SWITCH_TOPICS)
         ),
     )
@@ -356,6 +356,13 @@ PRESETS = {
         "owntracks/USER/DEVICE of OwnTracks",
         "owntracks/+/+",
         "{2}",
-        _single_rule("+/+/+", "{2}", identity="{1:}", time="tst", ignore=("_type", "t", "tid", "_id", "topic")),
+        _single_rule(
+            "+/+/+",
+            "{2}",
+            identity="{1:}",
+            time="tst",
+            ignore=("_type", "t", "tid", "_id", "topic"),
+            skips=vendor_formats.is_owntracks_waypoint,
+        ),
     ),
 }

@@ -15,6 +15,7 @@ from edgewater.protocol.streams import READINGS
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.mappings.decoding.scaling import ReadingScales
 from stream_jobs.mappings.decoding.series_names import SeriesNaming
+from stream_jobs.mappings.decoding.spellings import TextFields
 
 from .topic_patterns import NameTemplate, compile_pattern, topic_matches
 
@@ -61,6 +62,8 @@ class MappingRule:
     items: str = ""
     """The field that holds nested messages. A field that a nested message lacks is looked up in the outer payload."""
     unpack: Unpack | None = None
+    skips: Callable[[Any], bool] | None = None
+    """Tells the messages that are not about their device, if their topic does not."""
     identity: NameTemplate | None = None
     """Distinguishes devices where `device` does not. Two devices that end up with the same name are reported."""
     fields: tuple[str, ...] = ()
@@ -75,6 +78,8 @@ class MappingRule:
     """Maps a field to the name of its reading, if that differs."""
     values: Map[str, float] = field(default_factory=dict)
     """Maps a string to the number that it stands for."""
+    texts: TextFields | None = None
+    """The fields that are stored only as text."""
     units: tuple[str, ...] = ()
     """The units that may follow a number in a string."""
     scales: ReadingScales | None = None

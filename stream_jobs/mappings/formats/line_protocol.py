@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value
@@ -41,6 +42,7 @@ _FIELDS = re.compile(_FIELD, re.DOTALL)
 _LINE = re.compile(
     rb"\s*+(?:#[^\n]*|(?P<line>(?:\\ |[^ \n])++(?: ++(?P<fields>%b(?:,%b)*+))?[^\n]*)|\Z)" % (_FIELD, _FIELD), re.DOTALL
 )
+_LONG_DIGITS = re.compile(rb"=(-?\d{16,308}+)(?![^, ])")
 _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
@@ -83,6 +85,8 @@ def parse_point(line: bytes) -> dict[str, Any]:
         raise BadLineError(f"{quote_value(text)} is not line protocol")
     if _has_repeated_field(line, point):
         raise BadLineError(f"{quote_value(text)} has a field twice")
+    if _LONG_DIGITS.search(line):
+        _restore_long_integers(line, point["fields"])
 
     return {
         "name": point["measurement"],
@@ -90,6 +94,19 @@ def parse_point(line: bytes) -> dict[str, Any]:
         "fields": dict(sorted(point["fields"].items())),
         "timestamp": point["time"],
     }
+
+
+def _restore_long_integers(line: bytes, fields: dict[str, Any]) -> None:
+    """Replace each float that has lost digits of an integer without the suffix `i`, as a JSON parser keeps those."""
+    import line_protocol_parser
+
+    match = _LINE.match(line)
+    for field in _FIELDS.findall(match["fields"] or b"") if match else ():
+        digits = _LONG_DIGITS.fullmatch(field, field.rfind(b"="))
+        # A real float that is written without an exponent has no more digits than it needs.
+        if digits and Decimal(repr(float(digits[1]))) != int(digits[1]):
+            (name,) = line_protocol_parser.parse_line(f"m {field.decode().removeprefix(',')}")["fields"]
+            fields[name] = int(digits[1])
 
 
 def _has_repeated_field(line: bytes, point: dict[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS
 from edgewater.text.plurals import count_of
+from stream_jobs.mappings.decoding.spellings import looks_like_id
 from stream_jobs.mappings.definition.rules import Mapping
 
 from .field_kinds import (
@@ -31,6 +32,7 @@ from .field_kinds import (
     last_key,
     split_words,
 )
+from .lost_spellings import check_spellings
 from .missed_roles import (
     check_compact_dates,
     check_modifiers,
@@ -48,6 +50,8 @@ from .tracing import Row, Trace, Tracer, Use, decode_samples
 __all__ = ["check_mappings", "explain_unwanted"]
 
 _ENCODED = "encoded as hexadecimal, base64 or bytes"
+_IDENTIFIER = "an identifier"
+_SPELLED_ID = "an identifier; if you store it, list it in `texts` to keep its spelling"
 _SHOWN_FIELDS = 200
 _DECODED_VALUES_MIN = 6
 """With this many measurements beside it, encoded data is taken for the raw form of those."""
@@ -81,6 +85,7 @@ def check_mappings(
             findings += check_compact_dates(own_traces)
             findings += check_modifiers(own_traces)
             findings += check_stored_values(own_traces)
+            findings += check_spellings(mapping, own_traces)
         results.append(findings)
 
     results[0] += _check_conservation(all_traces)
@@ -113,7 +118,7 @@ def explain_unwanted(path: LeafPath, value: Any) -> str:
     if is_time(path, value) or is_fraction or (is_time_name(path) and not isinstance(value, bool)):
         return "a time, not used for the rows"
     if is_identifier(path, value):
-        return "an identifier"
+        return _IDENTIFIER
     if is_encoded(path, value):
         return _ENCODED
     return ""
@@ -141,7 +146,8 @@ def _check_conservation(traces: Sequence[Trace]) -> Iterator[Finding]:
             topic_path = (trace.sample.topic.rpartition("/")[2],)
             is_named_by_topic = not path or (path == ("value",) and is_identifier(topic_path, value))
             reason = explain_unwanted(topic_path if is_named_by_topic else path, value)
-            by_reason[reason or _explain_unused(path)].append(field)
+            is_id = reason in (_IDENTIFIER, _ENCODED) and isinstance(value, str) and looks_like_id(value)
+            by_reason[_SPELLED_ID if is_id else reason or _explain_unused(path)].append(field)
             if reason == _ENCODED and _hides_measurements(trace, path, measurements[id(trace.sample)]):
                 encoded.append(field)
             elif is_bad_quality(path, value):

@@ -14,6 +14,7 @@ from stream_jobs.mappings.decoding.series_names import SeriesNaming
 from .vendor_records import VendorRecord, require_object, require_objects
 
 __all__ = [
+    "is_owntracks_waypoint",
     "unpack_availability",
     "unpack_cloudevents",
     "unpack_homie",
@@ -163,7 +164,10 @@ def unpack_neuron(_topic: str, value: Any, _received_us: int) -> list[Any]:
 
 
 def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
-    """Unpack msh/REGION/2/json/CHANNEL/!GATEWAY. The device is the original sender, as eight hexadecimal digits."""
+    """Unpack msh/REGION/2/json/CHANNEL/!GATEWAY. The device is the original sender, as eight hexadecimal digits.
+
+    Each gateway that hears a packet publishes it. The reading `packet_id` tells those copies from new packets.
+    """
     packet = require_object(value, "packet")
     sender = packet.get("from")
     readings = packet.get("payload")
@@ -172,9 +176,18 @@ def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
     if not isinstance(sender, int):
         raise DecodeError(f"field from is {quote_value(sender)}; a packet of Meshtastic has its sender's number there")
 
+    if readings not in (None, {}, []) and packet.get("id") is not None:
+        fields = readings if isinstance(readings, dict) else {"payload": readings}
+        readings = {**fields, "packet_id": packet["id"]}
+
     name = "" if isinstance(readings, dict) else "payload"
     time = packet.get("timestamp")
     return [VendorRecord(f"{sender:08x}", readings, name=name, time=time, source=packet, places=("payload",))]
+
+
+def is_owntracks_waypoint(message: Any) -> bool:
+    """Return True for the definition of a region, whose `lat` and `lon` are its center and not the phone's position."""
+    return isinstance(message, dict) and message.get("_type") == "waypoint"
 
 
 def unpack_rtl_433(topic: str, value: Any, _received_us: int) -> list[Any]:

@@ -100,3 +100,12 @@ def test_status_warns_although_the_reading_has_other_texts_until_the_mapping_is_
         rules = AlarmConfig(write_settings(tmp_path, BOILERS.replace("stopped = 0, ", ""), STOPPED))
         watch.check()
         assert watch.add_fields({"notices": []})["notices"] == []
+
+
+@pytest.mark.parametrize(
+    ("reading", "state", "is_missed"), [("card", "7", True), ("card", '"7"', False), ("fan", "7", False)]
+)
+def test_number_is_missed_in_a_field_that_is_stored_as_text(tmp_path: Path, reading, state, is_missed) -> None:
+    file = write_settings(tmp_path, BOILERS + 'texts = ["card"]', f'reading = "{reading}"\nequals = {state}')
+    warning = "alarm 'r' misses 7, which mapping m stores as text (write it in quotes, as it is sent)"
+    assert check_mapped_words(AlarmConfig(file), file) == ({"r": warning} if is_missed else {})

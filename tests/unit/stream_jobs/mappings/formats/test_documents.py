@@ -46,7 +46,8 @@ def test_cbor_tags_are_decoded_or_reported_and_references_are_not_followed():
     value = {"at": cbor2.CBORTag(1, 1_767_319_445), "d": Decimal("-273.15"), "big": -(2**70), "a": shared, "b": shared}
     payload = cbor2.dumps({**value, "pattern": cbor2.CBORTag(35, "(")}, value_sharing=True)
     items = decoder_for("cbor").decode("t", payload, RECEIVED_US)
-    assert list_rows(items) == [("d", AT_US, "d", -273.15), ("d", AT_US, "big", -(2**70)), ("d", AT_US, "a.0", 1)]
+    values = [("d", -273.15), ("big", -(2**70)), ("a.0", 1), ("big", str(-(2**70)))]
+    assert list_rows(items) == [("d", AT_US, *value) for value in values]
     assert [reason.split("'")[1] for reason in items[0].left_out] == ["b", "pattern"]
 
 

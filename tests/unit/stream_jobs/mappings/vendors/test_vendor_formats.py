@@ -109,3 +109,19 @@ def test_thingsboard_topic_of_one_level_takes_the_device_from_the_mapping():
     assert read_values(make_decoder(f'{lines}\ndevice = "pump"'), "telemetry", b'{"a":1}') == {"a": 1}
     with pytest.raises(DecodeError, match="see the mapping's `device`"):
         read_values(make_decoder(lines), "telemetry", b'{"a":1}')
+
+
+def test_owntracks_waypoint_is_not_the_position_of_the_phone():
+    decoder = make_decoder('preset = "owntracks"')
+    for kind, expected in (("location", {"lat": 48.1, "lon": 11.5}), ("waypoint", {})):
+        payload = json.dumps({"_type": kind, "tst": 1767323045, "lat": 48.1, "lon": 11.5}).encode()
+        assert read_values(decoder, "owntracks/ann/phone", payload) == expected
+
+
+@pytest.mark.parametrize(
+    ("payload", "expected"),
+    [({"voltage": 4}, {"voltage": 4, "packet_id": 4000000001}), (0, {"payload": 0, "packet_id": 4000000001}), ({}, {})],
+)
+def test_meshtastic_stores_the_id_of_a_packet_with_its_values(payload, expected):
+    packet = json.dumps({"from": 255, "id": 4000000001, "payload": payload}).encode()
+    assert read_values(make_decoder('preset = "meshtastic"'), "msh/EU/2/json/c/!1", packet) == expected

@@ -1,0 +1,51 @@
+"""Name the texts of traced samples that are stored as numbers which are written differently."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from stream_jobs.mappings.decoding.spellings import describe_lost_spellings, format_number, looks_like_id
+from stream_jobs.mappings.definition.rules import Mapping
+from stream_jobs.mappings.formats.delimited_text import is_decimal
+
+from .samples import Finding
+from .tracing import Trace
+
+__all__ = ["check_spellings"]
+
+_SHOWN_READINGS_MAX = 200
+
+
+def check_spellings(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding]:
+    """Ask about spellings such as `007`. Only list those such as `1.10`, because most of them are measurements."""
+    ids: dict[str, str] = {}
+    others: dict[str, str] = {}
+    for trace in traces:
+        for name, text in _list_lost_spellings(mapping, trace):
+            examples = ids if looks_like_id(text) else others
+            if len(examples) < _SHOWN_READINGS_MAX:
+                examples.setdefault(name, text)
+
+    if ids:
+        listed = mapping.rules[0].texts.entries if mapping.rules[0].texts else ()
+        question = f"{describe_lost_spellings(ids)}; if that is an id, list it in `texts` to keep its spelling"
+        yield Finding("question", question, ({"texts": [*listed, *ids]},))
+    if others := {name: text for name, text in others.items() if name not in ids}:
+        yield Finding("left out", f"the spelling of numbers ({describe_lost_spellings(others)}; `texts` keeps it)")
+
+
+def _list_lost_spellings(mapping: Mapping, trace: Trace) -> Iterator[tuple[str, str]]:
+    rule = mapping.rule_for(trace.sample.topic) or mapping.rules[0]
+    text_names = {row.name for row in trace.rows if isinstance(row.value, str)}
+
+    for path, value, use in trace.leaves:
+        is_plain_number = not path and type(value) is float and mapping.format not in ("msgpack", "cbor")
+        text = trace.sample.payload.decode(errors="replace").strip() if is_plain_number else value
+        if not isinstance(text, str) or not is_decimal(text) or text in rule.values:
+            continue
+        if text in (repr(float(text)), format_number(float(text))):
+            continue
+
+        for number in use.stored_in:
+            if (name := trace.rows[number].name) not in text_names:
+                yield name, text
