@@ -65,5 +65,7 @@ def test_released_page_runs_as_written(page, tmp_path, monkeypatch):
         monkeypatch.setenv(variable, value)
 
     path = tmp_path / page.rpartition("/")[2]
-    path.write_text(text, "utf-8")
+    # A reader takes more than a second from creating a lake to asking for its past, but a fast machine does not.
+    query_of_the_past = '$ edgewater lake query --at "1 second ago"'
+    path.write_text(text.replace(query_of_the_past, f"$ sleep 1\n{query_of_the_past}"), "utf-8")
     assert run_page(path, tmp_path) > 0
