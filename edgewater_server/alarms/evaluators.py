@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
 from collections.abc import Mapping
 from datetime import datetime
 
@@ -17,6 +18,7 @@ from edgewater_server.alarms.silence.ingest_status import IngestStatus, allow_fo
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
+from edgewater_server.alarms.thresholds.event_notices import may_watch_events, suggest_lasts
 from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -139,9 +141,20 @@ class RuleEvaluators:
         """Return the errors of the rules that cannot be evaluated."""
         return [*self._queries.problems.values()]
 
-    def list_notices(self) -> list[Notice]:
+    def list_notices(self, tracker: AlarmTracker) -> list[Notice]:
         """Return the warnings about rules."""
-        return [*self._no_data.notices, *self._queries.notices, *self.thresholds.notices]
+        notices = [*self._no_data.notices, *self._queries.notices, *self.thresholds.notices]
+        return notices + self._describe_hidden_matches(tracker)
+
+    def _describe_hidden_matches(self, tracker: AlarmTracker) -> list[Notice]:
+        """Suggest `lasts` for closed alarms that got another value. It matched, or their condition would be over."""
+        devices = defaultdict[str, list[str]](list)
+        for entry in tracker.closed.values():
+            if entry.kind == RuleKind.THRESHOLD and entry.until and may_watch_events(self._rules.alarms[entry.rule]):
+                series = entry.device, entry.reading, entry.stream or ""
+                if self.thresholds.has_value_since(series, entry.until):
+                    devices[entry.rule].append(entry.device)
+        return [suggest_lasts(name, devices[name]) for name in sorted(devices)]
 
     def cancel_queries(self, timeout_s: float) -> None:
         """Stop the running queries. This works before `load()` too."""

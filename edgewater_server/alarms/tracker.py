@@ -2,7 +2,8 @@
 
 Each evaluation is compared with the stored alarms. Every change (raised, ended, retracted) becomes an event for the
 alarm's receivers. An alarm is retracted ("taken back") when late rows show that it should not have been raised. An
-alarm that has already ended when it is detected produces a single event.
+alarm that has already ended when it is detected produces a single event, unless it is a recent one of a rule with
+`lasts`.
 
 An alarm that a user has closed keeps following its condition in silence, so that no new one is raised until that ends.
 
@@ -13,6 +14,7 @@ Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 
 from __future__ import annotations
 
+import copy
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta, tzinfo
@@ -42,6 +44,8 @@ _KEYS_MAX = 10_000
 _EDIT_REASONS = (NOT_EXPECTED, NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED)
 _LATE_AFTER = timedelta(days=1)
 """An alarm that had ended longer ago than this when it was detected is late, and goes only to mail and chat."""
+_EVENT_DELAY_MAX_S = 60.0
+"""An event of this age is still announced as raised, even if its rule's `lasts` is shorter."""
 
 
 class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
@@ -230,13 +234,18 @@ class AlarmTracker:
             if record.rule in rules and (until is None or until >= start) and not is_settled(record.rule, until):
                 unmatched[record.rule].append(record)
 
-        new = sorted(evaluation.occurrences, key=is_past)
+        new = sorted((item for item in evaluation.occurrences if not item.alarm.is_event), key=is_past)
         # Values with equal times give periods that touch. These must not take each other's alarms.
         for is_match in (_is_overlapping, _is_same_alarm):
             candidates, new = new, []
             for occurrence in candidates:
                 if not self._continue_alarm(occurrence, unmatched[occurrence.alarm.name], is_match):
                     new.append(occurrence)
+        for rule in evaluation.rules:
+            if rule.is_event:
+                found = [item for item in evaluation.occurrences if item.alarm.name == rule.name]
+                stored = [record for record in history if record.rule == rule.name]
+                new += self._match_events(found, stored, unmatched[rule.name])
         new = [occurrence for occurrence in new if not is_past(occurrence)]
 
         for entry in (record for entries in unmatched.values() for record in entries):
@@ -250,6 +259,31 @@ class AlarmTracker:
                 self._announce_end(entry, "taken back")
         for occurrence in new:
             self._create_alarm(occurrence, now, may_be_imported=evaluation.may_be_imported)
+
+    def _match_events(
+        self, occurrences: list[Occurrence], stored: list[AlarmRecord], unmatched: list[AlarmRecord]
+    ) -> list[Occurrence]:
+        """Return the events of one rule that have no alarm yet. An event is known by its time, also after an edit.
+
+        `unmatched` has those of `stored` that are in the evaluated period. Only an open one without an event remains.
+        """
+        by_time = {record.condition_since: record for record in stored}
+        new = []
+        for occurrence in occurrences:
+            since, until = _get_period(occurrence)
+            entry = by_time.pop(since, None)
+            if entry is None:
+                new.append(occurrence)
+            elif entry.condition_until is None or (until is not None and until < entry.condition_until):
+                self._move(entry, occurrence)
+
+        # Late events use up the rate limit of later ones. They take over those alarms, or the limit would not hold.
+        displaced = [record for record in unmatched if record.condition_since in by_time]
+        new = [
+            occurrence for occurrence in reversed(new) if not self._continue_alarm(occurrence, displaced, _may_displace)
+        ]
+        unmatched[:] = [record for record in displaced if record.condition_until is None]
+        return new[::-1]
 
     def _continue_alarm(
         self, occurrence: Occurrence, candidates: list[AlarmRecord], is_match: Callable[[AlarmRecord, Occurrence], bool]
@@ -323,9 +357,14 @@ class AlarmTracker:
         self._changed.add(self._add(entry))
         if occurrence.until is None:
             self.events.append((entry, "raised", text))
+            return
+
+        is_recent = (now - occurrence.since).total_seconds() < max(rule.lasts_s, _EVENT_DELAY_MAX_S)
+        if rule.is_event and is_recent and occurrence.until >= self._first_run_at:
+            self.events.append((copy.copy(entry), "raised", text))  # The copy does not get the end.
         else:
             self._limit_receivers(entry, may_be_imported=may_be_imported)
-            self._announce_over(entry, occurrence.until, occurrence.reason)
+        self._announce_over(entry, occurrence.until, occurrence.reason)
 
     def _limit_receivers(self, entry: AlarmRecord, *, may_be_imported: bool) -> None:
         """Leave out the receivers that must not get an alarm that was over when it was detected, and record why."""
@@ -454,6 +493,12 @@ def _is_same_alarm(entry: AlarmRecord, occurrence: Occurrence) -> bool:
     if until is None:
         return entry.condition_until is None
     return entry.condition_since <= until and since <= (entry.condition_until or since)
+
+
+def _may_displace(entry: AlarmRecord, occurrence: Occurrence) -> bool:
+    """Return True if the event came before that of the alarm, and both are open or both are over."""
+    since, until = _get_period(occurrence)
+    return since < entry.condition_since and (until is None) == (entry.condition_until is None)
 
 
 def _load_legacy_alarms(snapshot: InternalSnapshot) -> Iterator[AlarmRecord]:

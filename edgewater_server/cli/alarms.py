@@ -185,6 +185,8 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
     from edgewater_server.alarms.definition.config import AlarmConfig
     from edgewater_server.alarms.routing import AlarmRouter
     from edgewater_server.alarms.table import remove_start_time
+    from edgewater_server.alarms.thresholds.event_notices import RATE_LIMIT
+    from edgewater_server.alarms.thresholds.series import RATE_LIMITED
     from lake.cli.shared_options import print_table
     from lake.devices.registry import make_metadata_lookup, read_registry
 
@@ -207,12 +209,15 @@ def _run_backtest(arguments: argparse.Namespace) -> int:
         )
     print_table(rows, "no alarm would have been raised")
     counts = Counter(occurrence.alarm.name for occurrence in occurrences)
+    limited = {occurrence.alarm.name for occurrence in occurrences if occurrence.reason == RATE_LIMITED}
     for name, rule in rules.alarms.items():
         if not can_replay(rule):
             print(f"{name}: cannot be replayed, because the lake does not record what it would have found")
             continue
         open_count = sum(occurrence.until is None for occurrence in occurrences if occurrence.alarm.name == name)
         print(f"{name}: {count_of(counts[name], 'time')}" + (f", {open_count:,} still open" if open_count else ""))
+        if name in limited:
+            print(f"{name}: {RATE_LIMITED} ({RATE_LIMIT})")
     return 0
 
 

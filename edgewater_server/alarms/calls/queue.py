@@ -4,7 +4,7 @@ Guarantees: before each attempt, the call is stored with the outcome "unknown". 
 any point, and a call that may have run is repeated only if its `[[calls]]` rule is `safe`. The calls for one device and
 function are made one at a time, and only the newest of those that wait. No end call starts while an alarm of its target
 is open. If its rule is `safe`, it is held back instead, and each different one is made after the last alarm, in order.
-A finished call is repeated only if its receiver asks for that.
+The start call of an event is not superseded. A finished call is repeated only if its receiver asks for that.
 
 Limits: ATTEMPTS_MAX attempts run at once.
 """
@@ -44,6 +44,7 @@ from .records import (
     format_alarm_header,
     get_receiver,
     is_stale,
+    may_be_superseded,
     may_repeat,
     renew,
 )
@@ -179,6 +180,8 @@ class CallQueue:
         ready = [calls for calls in due if not is_stale(calls[-1].record, now)]
         for first, *following in ready[: ATTEMPTS_MAX - len(busy)]:
             self._prepare_attempt(first, rules)
+            if first.record.event == "start":
+                continue  # Its outcome decides whether an end is due.
             for record in (call.record for call in following if not call.record.owed):
                 record.owed = True
                 self._changed.add(record)
@@ -195,6 +198,7 @@ class CallQueue:
 
         due = []
         for target, calls in by_target.items():
+            is_start_waiting = False
             for index, call in enumerate(calls):
                 if (
                     call.record.event == "end"
@@ -202,8 +206,10 @@ class CallQueue:
                     and _may_hold(call.record, rules)
                 ):
                     self._hold(call.record, now)
-                elif verdict := self._find_reason_to_stop(call, calls[index + 1 :], rules):
+                elif verdict := self._find_reason_to_stop(call, calls[index + 1 :], rules, now, is_start_waiting):
                     self._finish(call.record, *verdict, now)
+                elif call.record.event == "start":
+                    is_start_waiting = True
 
             left = [call for call in calls if call.record.call in self._pending]
             if left and self._clock.monotonic_s() >= max(left[0].due_s, self._blocked_until_s.get(target, -math.inf)):
@@ -274,9 +280,12 @@ class CallQueue:
         return tracked is not None and not tracked.is_collected
 
     def _find_reason_to_stop(
-        self, call: _PendingCall, later: list[_PendingCall], rules: AlarmConfig
+        self, call: _PendingCall, later: list[_PendingCall], rules: AlarmConfig, now: datetime, follows_start: bool
     ) -> tuple[str, str] | None:
-        """Return the outcome and the reason if no further attempt may be made."""
+        """Return the outcome and the reason if no further attempt may be made.
+
+        `follows_start` says that a start call waits before this call.
+        """
         record = call.record
         if record.event == "end" and _may_hold(record, rules):
             # Only an equal end replaces this one. Another may be for a different pump.
@@ -287,7 +296,7 @@ class CallQueue:
                 return "superseded", f"call {equal.call} is newer"
             if later_ends and record.outcome == "failed" and record.attempts >= _BLOCKING_ATTEMPTS_MAX:
                 return "failed", "the next end call waits"
-        elif later and (record.event == "start" or get_receiver(record, rules)):
+        elif later and may_be_superseded(record, rules, now):
             return "superseded", f"call {later[-1].record.call} is newer"
 
         if get_receiver(record, rules) is None:
@@ -304,7 +313,7 @@ class CallQueue:
             return "skipped", "the receiver has no end"
         if record.event == "end" and self.restarts.has_open_alarm(record.target):
             return "skipped", _OTHER_ALARM
-        if record.event == "end" and not record.owed and record.target not in self._started_targets:
+        if record.event == "end" and not (record.owed or follows_start or record.target in self._started_targets):
             return "skipped", "the start call has not run"
 
         if refusal := find_refusal(record):

@@ -30,6 +30,7 @@ __all__ = [
     "format_alarm_header",
     "get_receiver",
     "is_stale",
+    "may_be_superseded",
     "may_repeat",
     "renew",
 ]
@@ -64,6 +65,10 @@ def build_end(rules: AlarmConfig, start: CallRecord, entry: AlarmRecord, text: s
     rule = rules.alarms.get(entry.rule)
     delay = timedelta(seconds=rule.ends_after_s if rule else 0)
     receiver = get_receiver(start, rules)
+    measured_at = None
+    # An event ends by time alone, and a button sends no reading that could confirm that.
+    if entry.kind == RuleKind.THRESHOLD and entry.until and not (rule and rule.is_event):
+        measured_at = entry.until + delay
 
     return CallRecord(
         call=0,
@@ -76,7 +81,7 @@ def build_end(rules: AlarmConfig, start: CallRecord, entry: AlarmRecord, text: s
         arguments=_format_arguments(receiver.end, entry, text) if receiver else None,
         alarm_device=start.alarm_device,
         reading=start.reading,
-        measured_at=entry.until + delay if entry.kind == RuleKind.THRESHOLD and entry.until else None,
+        measured_at=measured_at,
         made_at=now,
         expires_at=now + start.lifetime,
     )
@@ -129,6 +134,17 @@ def may_repeat(record: CallRecord, rules: AlarmConfig) -> bool:
 def is_stale(record: CallRecord, now: datetime) -> bool:
     """Return True if the value that the call responds to is older than the receiver's `expires`."""
     return record.measured_at is not None and now - record.measured_at > record.lifetime
+
+
+def may_be_superseded(record: CallRecord, rules: AlarmConfig, now: datetime) -> bool:
+    """Return True if a newer call replaces this one. A recent event's start is due even if its alarm has ended."""
+    if record.event == "end":
+        return get_receiver(record, rules) is not None
+
+    rule = rules.alarms.get(record.rule)
+    if rule is None or not rule.is_event:
+        return True
+    return record.repeating or record.may_have_run or is_stale(record, now)
 
 
 def _format_arguments(template: dict[str, Any] | None, entry: AlarmRecord, text: str) -> str | None:

@@ -45,7 +45,7 @@ class DemandFinder:
         holding = {(name, device) for name, device, _, _ in tracker.list_holding_keys() if name in self._rules}
         ordered = sorted(holding, key=lambda alarm: (self._ranks[alarm[0]], alarm[1]))
         alarms = [(self._rules[name], device) for name, device in ordered]
-        self._refresh_readings(alarms, snapshot)
+        self._refresh_readings([(rule, device) for rule, device in alarms if not rule.is_event], snapshot)
 
         demands = defaultdict[TargetKey, Demands](Demands)
         for rule, device in alarms:
@@ -55,12 +55,21 @@ class DemandFinder:
                     demands[name, target].forces.append(Demand(value, rule.name, device))
             for name, value in rule.sets:
                 if target := self._controls[name].find_target(rule, device, details):
-                    is_fresh = self._is_fresh(rule, device, self._controls[name].expires_s)
+                    is_fresh = self._is_fresh(rule, device, self._controls[name].expires_s, tracker)
                     group = demands[name, target].sets if is_fresh else demands[name, target].lapsed
                     group.append(Demand(value, rule.name, device))
         return dict(demands)
 
-    def _is_fresh(self, rule: AlarmRule, device: str, expires_s: float) -> bool:
+    def _is_fresh(self, rule: AlarmRule, device: str, expires_s: float, tracker: AlarmTracker) -> bool:
+        if not rule.is_event:
+            return self._has_fresh_reading(rule, device, expires_s)
+
+        # An event needs no further reading. Nor can one make an old event from a backlog current.
+        key = rule.name, device, "", rule.reading
+        entry = tracker.open.get(key) or tracker.closed[key]
+        return self._timeline.get_age_s(entry.since) < rule.lasts_s + expires_s
+
+    def _has_fresh_reading(self, rule: AlarmRule, device: str, expires_s: float) -> bool:
         if rule.kind != RuleKind.THRESHOLD:
             return True
         age_s = self._timeline.steady.timestamp() - self._read_s.get((device, rule.stream), -math.inf)
@@ -73,7 +82,7 @@ class DemandFinder:
 
         stale = defaultdict[str, set[str]](set)
         for rule, device in alarms:
-            if not all(self._is_fresh(rule, device, self._controls[name].expires_s) for name, _ in rule.sets):
+            if not all(self._has_fresh_reading(rule, device, self._controls[name].expires_s) for name, _ in rule.sets):
                 stale[rule.stream].add(device)
 
         for stream, devices in stale.items():

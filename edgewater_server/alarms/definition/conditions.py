@@ -27,14 +27,16 @@ _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60
 _FAST_QUERY_INTERVAL_S = 5.0
 _SOURCE_KEYS = ("reading", "stream")
+_TIMING_KEYS = ("for", "times", "holds", "ends_after")
+_HYSTERESIS_KEYS = ("ends_below", "ends_above")
 
 
 class _Condition(Enum):
     """A kind of condition. Its value is the keys that may be used with it."""
 
-    THRESHOLD = (*_SOURCE_KEYS, "above", "below", "ends_below", "ends_above", "for", "times", "holds", "ends_after")
-    EQUALS = ("equals", *_SOURCE_KEYS, "for", "times", "holds", "ends_after")
-    NOT_EQUALS = ("not_equals", *_SOURCE_KEYS, "for", "times", "holds", "ends_after")
+    THRESHOLD = (*_SOURCE_KEYS, "above", "below", *_HYSTERESIS_KEYS, *_TIMING_KEYS, "lasts")
+    EQUALS = ("equals", *_SOURCE_KEYS, *_TIMING_KEYS, "lasts")
+    NOT_EQUALS = ("not_equals", *_SOURCE_KEYS, *_TIMING_KEYS, "lasts")
     NO_DATA = ("silent", *_SOURCE_KEYS, "together")
     RISE = ("rises", *_SOURCE_KEYS, "within", "for", "ends_after")
     FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
@@ -85,6 +87,8 @@ def parse_condition(table: TomlTable) -> dict[str, Any]:
         _check_text_fields(table)
 
     specific = _parse_specific_fields(table, condition)
+    if "lasts" in table:
+        specific |= _parse_event_fields(table, specific["condition"])
     common = {
         "reading": table.text("reading"),
         "stream": _parse_stream(table),
@@ -187,6 +191,17 @@ def _parse_state_condition(table: TomlTable, *, is_negated: bool) -> dict[str, A
         "times": _parse_times(table) if "times" in table else None,
         "condition": " ".join([_describe_reading(table), verb, " or ".join(map(quote_value, states)), *timing]),
     }
+
+
+def _parse_event_fields(table: TomlTable, description: str) -> dict[str, Any]:
+    for key in (*_TIMING_KEYS, *_HYSTERESIS_KEYS):
+        if key in table:
+            table.fail(
+                f"{key} cannot be used with lasts, which raises an alarm for each match; remove one of them", key
+            )
+
+    lasts_s = parse_seconds(table, "lasts", between=("1s", "1d"))
+    return {"lasts_s": lasts_s, "holds": False, "condition": f"{description} lasts {table.values['lasts']}"}
 
 
 def _list_stored_forms(table: TomlTable, key: str, state: object) -> list[float | str]:

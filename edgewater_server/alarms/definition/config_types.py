@@ -136,10 +136,15 @@ class AlarmRule:
     change: Change | None = None
     table: str = ""
     lasts_s: float = 0.0
-    """How long a row of `table` keeps the alarm open."""
+    """How long an event, or a row of `table`, keeps the alarm open."""
     every_s: float = 60.0
     condition: str = ""
     """A description of the condition, for display."""
+
+    @property
+    def is_event(self) -> bool:
+        """Whether each matching reading raises its own alarm."""
+        return self.kind == RuleKind.THRESHOLD and self.lasts_s > 0
 
     @property
     def moves_machines(self) -> bool:

@@ -54,6 +54,8 @@ CONDITION_KEYS = {
     "holds": "If `true`, a value stays valid until the next one. That is the default with `equals` and "
     "`not_equals`, and for a reading whose kind in the registry is `state`.",
     "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
+    "lasts": "Each matching reading is [an event](alarms.md#events) and raises its own alarm, which ends after this "
+    'period, as in `"5m"`, or at the next match.',
     "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
     '`"usual"`, it missed four of its usual intervals.',
     "together": 'Devices that fall silent together give one message for each `"site"` (the default) or '

@@ -154,4 +154,6 @@ def _digest_condition(rule: AlarmRule) -> str:
         settings += [rule.equals, rule.holds]
     if rule.is_negated:
         settings.append("not_equals")
+    if rule.is_event:
+        settings += ["lasts", rule.lasts_s]
     return hashlib.sha256(msgspec.json.encode(settings)).hexdigest()[:16]

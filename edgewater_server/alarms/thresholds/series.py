@@ -3,6 +3,9 @@
 A run starts with the first value beyond a threshold, and ends with the first value that clears the rule. It becomes an
 alarm when it has lasted long enough. Time alone can also change a run, through `holds`, `ends_after` and `hours`.
 
+With `lasts`, each matching value with a new time is an event, and starts a run that is an alarm at once. The rate of
+these alarms is limited by the values' own times, so a backlog or a second evaluation gives the same alarms.
+
 A rule on a state (`AlarmRule.is_state`) takes texts as values too. The other rules skip them.
 
 The state only ever reflects values. The time since the last value is applied to a copy (`project()`), because a value
@@ -24,8 +27,13 @@ from edgewater_server.alarms.definition.config_types import AlarmRule, is_unavai
 from edgewater_server.alarms.occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
 from edgewater_server.alarms.timeline import ZERO, Era
 
-__all__ = ["Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
+__all__ = ["EVENT_BURST", "RATE_LIMITED", "Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
 
+EVENT_BURST = 20
+"""The events of a series may raise this many alarms of a rule at once, and then one for each _EVENT_INTERVAL."""
+_EVENT_INTERVAL = timedelta(minutes=1)
+RATE_LIMITED = "some matches were over the rate limit and raised no alarm"
+_REPEATED = "it happened again"
 _SPANS_MAX = 8
 _NO_VALUES = frozenset[float | str]()
 """Shared, because an empty set for each series of a fleet adds up."""
@@ -54,7 +62,7 @@ class SeriesRules(NamedTuple):
 
     @classmethod
     def from_rules(cls, alarms: list[AlarmRule]) -> SeriesRules:
-        timed = [rule for rule in alarms if rule.holds or rule.ends_after_s or rule.hours]
+        timed = [rule for rule in alarms if rule.holds or rule.ends_after_s or rule.hours or rule.is_event]
         low = max((rule.below for rule in alarms if rule.below is not None), default=-math.inf)
         high = min((rule.above for rule in alarms if rule.above is not None), default=math.inf)
         if any(rule.registered for rule in alarms):
@@ -109,6 +117,10 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
     """Takes the place of `value` if a text has triggered the rule."""
     reason: str | None = None
     """Why the run is `over`, if the device has not recovered."""
+    refilled_at: datetime | None = None
+    """For an event, when the rate limit allows a whole burst again. The run outlives its alarm until then."""
+    unraised: int = 0
+    """How many events the rate limit has left without an alarm, since it last allowed a whole burst."""
 
     def set_trigger(self, alarm: AlarmRule, value: float | str) -> None:
         """Remember the value and the threshold that the alarm's message will name."""
@@ -122,6 +134,8 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
         return self.since + self.skipped + timedelta(seconds=alarm.hold_s)
 
     def get_end_time(self, alarm: AlarmRule) -> datetime | None:
+        if self.raised and alarm.is_event:
+            return self.since + self.skipped + timedelta(seconds=alarm.lasts_s)
         if self.over is None:
             return None
         return self.over + self.skipped_over + timedelta(seconds=alarm.ends_after_s)
@@ -160,6 +174,9 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             return rules.has_state or not isinstance(value, str)
         return rules.is_triggered_by(value)
 
+    def _has_only_events(self) -> bool:
+        return self.held is None and self.held_state is None and all(run.refilled_at for run in self.runs.values())
+
     def _get_held(self, alarm: AlarmRule) -> float | str | None:
         return self.held_state if alarm.is_state else self.held
 
@@ -180,8 +197,13 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
     ) -> list[Occurrence]:
         """Process the next value, and return the alarms that have ended since the previous one."""
         was_active = self.is_active
+        had_only_events = was_active and self._has_only_events()
         ended = self.pass_time(rules, at, received, era) if was_active else []
-        if era.stepped > self.era.stepped:
+        if had_only_events and not self.is_active and at > self.spans[-1][1]:
+            # A button sends nothing but matches. In one endless span, a duplicate would replay its whole history.
+            self.spans[-1] = self.spans[-1][0], at - timedelta.resolution
+            was_active = False
+        if had_only_events or era.stepped > self.era.stepped:  # The tracker never reopens the alarm of an event.
             self.projected_until = None
         self.received = received
         self.era = era
@@ -219,6 +241,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             return None
         if alarm.hours is not None and at - self.era.back not in alarm.hours:
             return None
+        if alarm.is_event:
+            return self._raise_event(alarm, at, value) if alarm.is_triggered_by(value) else None
 
         run = self.runs.get(alarm.name)
         if run is None:
@@ -249,6 +273,25 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         if run.raised and at < (run.get_end_time(alarm) or at):
             return None  # `ends_after` is still running.
         return self._end_run(alarm, run.over, self.era, run.reason)
+
+    def _raise_event(self, alarm: AlarmRule, at: datetime, value: float | str) -> Occurrence | None:
+        """Start a run for a matching value, unless it is a duplicate or over the limit. Return the alarm that ends."""
+        run = ThresholdRun(at, 0.0, raised=True, refilled_at=at + _EVENT_INTERVAL)
+        run.set_trigger(alarm, value)
+
+        previous = self.runs.get(alarm.name)
+        if previous is not None and previous.refilled_at is not None and previous.refilled_at > at:
+            if previous.since == at:
+                return None
+            run.refilled_at = previous.refilled_at + _EVENT_INTERVAL
+            run.unraised = previous.unraised
+            if run.refilled_at - at > EVENT_BURST * _EVENT_INTERVAL:
+                previous.unraised += 1
+                return None
+
+        ended = self._end_run(alarm, at, self.era, _REPEATED)
+        self.runs[alarm.name] = run
+        return ended
 
     def pass_time(self, rules: SeriesRules, until: datetime, received: datetime, era: Era) -> list[Occurrence]:
         """Apply the time from the last value to `until`, which the server's clock shows as `received`."""
@@ -283,14 +326,25 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         return [*filter(None, ended)]
 
     def _wait(self, alarm: AlarmRule, until: datetime, era: Era) -> Occurrence | None:
-        """Apply `holds` and `ends_after` up to `until`. Return the alarm if that ends it."""
+        """Apply `holds`, `ends_after` and `lasts` up to `until`. Return the alarm if that ends it."""
         if (run := self.runs.get(alarm.name)) is None:
             return None
+        if alarm.is_event:
+            return self._expire_event(alarm, run, until, era)
         if alarm.holds and until >= run.get_raise_time(alarm):
             run.raised = True
         if run.over is not None and until > (run.get_end_time(alarm) or until):
             return self._end_run(alarm, run.over, era, run.reason)
         return None
+
+    def _expire_event(self, alarm: AlarmRule, run: ThresholdRun, until: datetime, era: Era) -> Occurrence | None:
+        ended = None
+        if (end := run.get_end_time(alarm)) and until > end:
+            ended = self._to_occurrence(alarm, run, end, era)
+            run.raised = False
+        if not run.raised and until >= (run.refilled_at or until):
+            del self.runs[alarm.name]
+        return ended
 
     def _end_run(self, alarm: AlarmRule, until: datetime, era: Era, reason: str | None = None) -> Occurrence | None:
         run = self.runs.pop(alarm.name, None)
@@ -355,6 +409,8 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         since = run.since - era.back
         if until is not None:
             until -= era.back
+        if run.unraised:
+            reason = RATE_LIMITED
         bound = None if alarm.equals else run.bound
         occurrence = Occurrence(
             alarm, self.device, self.reading, since, until, run.value, bound, offset=era.back, reason=reason
