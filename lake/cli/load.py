@@ -72,6 +72,8 @@ def _run_load(arguments: argparse.Namespace) -> None:
         for field in rows.schema:
             if field.type == "string" and types.get(field.name, "string") != "string":
                 rows = _drop_empty_column(name, rows, field.name)
+            elif field.name in texts:
+                _check_text_column(name, field)
 
         if has_device_data:
             _check_loaded_columns(name, [*types], rows.column_names)
@@ -106,6 +108,17 @@ def _describe_frozen_readers(snapshot: InternalSnapshot, table: str) -> list[str
         if reader.entry.kind != "final" and horizon > BEFORE_ALL and reader.needs_table(snapshot, table):
             notes.append(f"note: table {reader.entry.name}: {describe_partial_change(table, horizon)}")
     return notes
+
+
+def _check_text_column(table: str, field: pa.Field) -> None:
+    """Raise RejectError if a Parquet file has numbers, times or booleans where the table has text."""
+    import pyarrow as pa
+
+    if pa.types.is_decimal(field.type) or (pa.types.is_primitive(field.type) and not pa.types.is_null(field.type)):
+        raise RejectError(
+            f"column {quote_value(field.name)} is text in table {table} but {field.type} in this file, and --replace "
+            f"keeps the types of a table; run `edgewater lake drop {table}`, and load the file again"
+        )
 
 
 def _drop_empty_column(table: str, rows: pa.Table, column: str) -> pa.Table:

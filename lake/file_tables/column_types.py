@@ -76,22 +76,40 @@ def convert_columns(
         strings: The cells of each column, by its name.
         delimiter: The file's delimiter, or "" for a sheet.
         decimal: The decimal separator, or "" to detect it.
-        text_columns: The columns that are text whatever they hold.
+        text_columns: The columns that are text whatever they hold, because their table has them as text.
         notes: The list to append to.
     """
-    columns = [_Column(name, cells) for name, cells in strings.items() if name not in text_columns]
-    proven = {mark for column in columns if column.is_numeric for mark in column.evidence.proven}
+    columns = [_Column(name, cells) for name, cells in strings.items()]
+    numeric = [column for column in columns if column.is_numeric and column.name not in text_columns]
+    proven = {mark for column in numeric for mark in column.evidence.proven}
     result = dict(strings)
     for column in columns:
+        stays_text = column.name in text_columns
+        own_notes = [] if stays_text else notes
         if column.is_numeric:
-            typed = _convert_numbers(column, delimiter, decimal, proven, notes)
+            typed = _convert_numbers(column, delimiter, decimal, proven, own_notes)
         else:
-            typed = _convert_others(column, notes)
-        if typed is not None:
+            typed = _convert_others(column, own_notes)
+
+        if typed is not None and stays_text:
+            notes.append(_describe_kept_text(column.name, typed.type))
+        elif typed is not None:
             result[column.name] = typed
             if column.markers:
                 notes.append(f"column {quote_value(column.name)}: {', '.join(column.markers)} is stored as null")
     return pa.table(result)
+
+
+def _describe_kept_text(name: str, kind: pa.DataType) -> str:
+    """Say that a column stays text in its table, although the file's cells are all of the type `kind`."""
+    if pa.types.is_temporal(kind):
+        values = "dates" if pa.types.is_date(kind) else "times"
+    else:
+        values = "booleans" if pa.types.is_boolean(kind) else "numbers"
+    return (
+        f"column {quote_value(name)} stays text, because --replace keeps the types of a table; to store its cells as "
+        f"{values}, remove the table with `edgewater lake drop`, and load the file again"
+    )
 
 
 def _convert_others(column: _Column, notes: list[str]) -> pa.Array | None:

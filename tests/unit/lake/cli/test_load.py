@@ -80,3 +80,37 @@ def test_replace_keeps_identifiers_as_text_and_never_turns_them_into_numbers(
         _load(folder, "sites", str(file), "--replace")
     with lake.open(folder) as here:
         assert here.query("FROM sites").dicts() == [{"postcode": "10115", "floor": None}]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "mended", "kind"),
+    [
+        ("9o", "120", "numbers"),
+        ("2026-11-02 06:00", "2026-11-02T06:00+01:00", "times"),
+        ("soon", "2026-11-02", "dates"),
+    ],
+)
+def test_replace_says_that_a_mended_column_stays_text(folder, capsys, wrong, mended, kind):
+    file = folder / "limits.csv"
+    file.write_text(f"site,top\nnorth,{wrong}\n")
+    _load(folder, "limits", str(file))
+    _load(folder, "limits", str(file), "--replace")
+    assert "stays text" not in capsys.readouterr().out
+
+    file.write_text(f"site,top\nnorth,{mended}\n")
+    _load(folder, "limits", str(file), "--replace")
+    note, _ = capsys.readouterr().out.splitlines()
+    assert note.startswith("column 'top' stays text")
+    assert f"as {kind}, remove the table with `edgewater lake drop`" in note
+    with lake.open(folder) as here:
+        assert here.query("SELECT top FROM limits").dicts() == [{"top": mended}]
+
+
+def test_replace_advises_a_drop_if_a_parquet_file_has_numbers_for_a_text_column(folder):
+    file = folder / "limits.parquet"
+    pyarrow.parquet.write_table(pa.table({"top": ["9o"]}), file)
+    _load(folder, "limits", str(file))
+    _load(folder, "limits", str(file), "--replace")
+    pyarrow.parquet.write_table(pa.table({"top": [120]}), file)
+    with pytest.raises(RejectError, match="run `edgewater lake drop limits`"):
+        _load(folder, "limits", str(file), "--replace")
