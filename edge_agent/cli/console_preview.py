@@ -63,7 +63,9 @@ def build_preview(path: Path, options: FileOptions, directory: Path, device: str
         named=bool(device),
         options=options,
         project_zone=read_project_timezone(None) or "UTC",  # The console passes it on in the environment.
-        source=open_line_protocol(path, options.device_column) if is_line_protocol_file(path, options) else None,
+        source=open_line_protocol(path, options.device_column, options.texts)
+        if is_line_protocol_file(path, options)
+        else None,
     )
     with closing(PreviewStore(directory / "import")) as store:
         planned = find_or_plan_import(store, request)
@@ -156,7 +158,7 @@ def _describe_columns(plan: Plan, path: Path) -> list[dict[str, Any]]:
         elif plan.name_index is not None:
             meaning = "value"
         else:
-            meaning = "reading"
+            meaning = "text" if reading.keeps_words else "reading"
         label = reading.name if reading is not None and plan.name_index is None else name or f"column {index + 1}"
         columns.append(
             {
@@ -191,7 +193,7 @@ def _get_imported_value(meaning: str, index: int, plan: Plan, block: Block, batc
         return next((part.ts_us[0] / 1e6 for part in parts if part.ts_us), None)
     if meaning == "device":
         return cell
-    if meaning in ("reading", "value"):
+    if meaning in ("reading", "text", "value"):
         reading = next(reading for reading in plan.columns if reading.index == index)
         name = reading_name(plan, reading, [block.columns[part][0] for part in plan.name_indexes])
         for part in parts:

@@ -26,13 +26,14 @@ FILE_OPTIONS = {
     "name-column": ("COLUMN", "the column with the name of each row's reading; a+b joins two columns"),
     "value-column": ("COLUMN", "the column with the value of each row's reading"),
     "columns": ("COLUMN", "read only this column; can be repeated"),
+    "texts": ("COLUMN", "store this column only as text, so that 0417 or Off stays as it is; can be repeated"),
     "total-row": ("ACTION", "skip or keep a first or last row that is the sum of the others"),
     "accept": ("CHECK", "import in spite of this check's finding, as its question offers; can be repeated"),
 }
 """The metavar and help text of each option. Each is a field of `file_formats.FileOptions`, and `--preview` may
 suggest it.
 """
-REPEATABLE_OPTIONS = ("time", "columns", "missing", "accept")
+REPEATABLE_OPTIONS = ("time", "columns", "texts", "missing", "accept")
 
 
 def add_file_options(group: argparse._ActionsContainer, names: Iterable[str]) -> None:

@@ -43,5 +43,5 @@ def open_file_source(arguments: argparse.Namespace, path: Path, options: FileOpt
     if arguments.mapping:
         return open_mapped_file(path, arguments.config, arguments.mapping, arguments.topic)
     if is_line_protocol_file(path, options):
-        return open_line_protocol(path, options.device_column)
+        return open_line_protocol(path, options.device_column, options.texts)
     return None

@@ -35,11 +35,11 @@ def open_mapped_file(path: Path, config: Path, mapping: str, topic: str) -> File
     return mapped_file.open_mapped_file(path, config, mapping, topic)
 
 
-def open_line_protocol(path: Path, device_tag: str) -> FileSource:
+def open_line_protocol(path: Path, device_tag: str, texts: tuple[str, ...]) -> FileSource:
     import_own_package("stream_jobs")
     from stream_jobs.mappings.history import mapped_file
 
-    return mapped_file.open_line_protocol(path, device_tag)
+    return mapped_file.open_line_protocol(path, device_tag, texts)
 
 
 def open_query(sql: str) -> RowSource:

@@ -68,6 +68,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     value_column: str = ""
     columns: tuple[str, ...] = ()
     """The only columns to import as readings."""
+    texts: tuple[str, ...] = ()
+    """The columns to store only as text, with their spelling: 0417 and Off do not become numbers."""
     total_row: str = ""
     """skip or keep, for a first or last row that is the sum of the others."""
     accept: tuple[str, ...] = ()
@@ -155,6 +157,8 @@ class ColumnPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether `float()` can parse all of its numbers directly."""
     texts: bool = False
     """Whether it holds strings, so that cells of digits are not parsed as numbers."""
+    keeps_words: bool = False
+    """Whether words such as on and off stay texts too, because the user has asked for texts."""
     exact: bool = False
     """Whether names and texts are taken as they are, even with spaces around them or with a meaning such as n/a."""
 

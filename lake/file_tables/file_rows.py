@@ -10,6 +10,7 @@ import pyarrow as pa
 from edgewater import limits
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileBatch, FilePosition, Plan
+from edgewater.file_formats.reading.reader import keep_large_digits
 from edgewater.file_formats.reading.row_source import BatchBuilder, require_readings
 from edgewater.protocol.names import check_device
 from edgewater.protocol.reading_values import NO_READING, ReadingValue, check_text, to_reading_value
@@ -118,7 +119,8 @@ class QueryRows:
 
     def _convert_value(self, value: Any) -> ReadingValue:
         if not isinstance(value, str):
-            return to_reading_value(value)
+            reading = to_reading_value(value)
+            return reading if isinstance(value, float) else keep_large_digits(reading, str(value))
         self._numeric_texts += value.removeprefix("-").replace(".", "", 1).isdecimal()
         return ReadingValue(None, check_text(value)) if value else NO_READING
 

@@ -161,7 +161,9 @@ class Importer:
         # The deletions so far are those of a half-written line, which can wait until the lake is within reach.
         last_deletion = self.deletions.last_id()
         corrections = self._live.find_corrected_imports()
-        overlap = self._changes.queue_differences(counts.import_id, planned.other_tables, corrections)
+        overlap = self._changes.queue_differences(
+            counts.import_id, planned.other_tables, corrections, has_texts=bool(planned.record.options.texts)
+        )
         counts.live = self._live.skip_live_rows(counts.import_id)
         counts.identical = overlap.identical
         counts.replaced = overlap.replaced.total()

@@ -288,10 +288,14 @@ class ImportStore:
 
         For other imports, what the user has deleted stays deleted when the file grows.
         """
+        if (file := self.read_record(import_id)) and file.overlaps_live:
+            self.execute("UPDATE imports SET has_gaps = 1 WHERE id = ?", (import_id,))
+
+    def read_record(self, import_id: int) -> ImportRecord | None:
+        """Return the record of the longest version of an import's file, if the import still has one."""
         sql = "SELECT file FROM files JOIN imports ON files.id = file_id AND imports.id = import_id WHERE import_id = ?"
         row = self.execute(sql, (import_id,)).fetchone()
-        if row and msgspec.json.decode(row[0], type=prepare_type(ImportRecord)).overlaps_live:
-            self.execute("UPDATE imports SET has_gaps = 1 WHERE id = ?", (import_id,))
+        return msgspec.json.decode(row[0], type=prepare_type(ImportRecord)) if row else None
 
     def read_sessions(self, devices: Iterable[str]) -> Sessions:
         """Return the last batches that were sent for `devices`. The earlier ones precede them in the log."""

@@ -51,6 +51,8 @@ def ask_about_conflicts(
         f"{conflict.name} of {device} at {format_timestamp(conflict.ts_us)} UTC is {_format_value(conflict.new)} here "
         f"and {_format_value(conflict.old)} in import {conflict.holder} ({store.read_import(conflict.holder).path})"
     )
+    if isinstance(conflict.old, str) != isinstance(conflict.new, str):
+        subject += "; only one of the two imports has --texts for it"
     return _build_question(subject, "delete the earlier values for good, and import these", obstacle)
 
 

@@ -8,6 +8,7 @@ Guarantees: a sent row stays as long as an import that has not been undone conta
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -112,14 +113,20 @@ class RowChanges:
         self._rows.set_role(self._rows.find("new"), "queued")
 
     def queue_differences(
-        self, import_id: int, other_tables: Collection[int], corrected: Mapping[tuple[str, str], CorrectedImports]
+        self,
+        import_id: int,
+        other_tables: Collection[int],
+        corrected: Mapping[tuple[str, str], CorrectedImports],
+        *,
+        has_texts: bool,
     ) -> Overlap:
         """Queue the new rows that are not stored yet, and remove the stored rows that they contradict.
 
         The texts of the imports `other_tables` are never contradicted: the tables of a file often have a column that
-        labels them. `corrected` has the lake's corrections by device and stream.
+        labels them. `corrected` has the lake's corrections by device and stream. `has_texts` is true with `--texts`.
         """
         overlap = Overlap()
+        self._remove_other_forms({import_id, *other_tables}, overlap, has_texts=has_texts)
         for blocks in _group_blocks(self._rows.find("new")):
             if blocks[0].label.stream == DEAD_LETTERS or not (sent := self._find_near(blocks, "sent")):
                 continue
@@ -131,6 +138,56 @@ class RowChanges:
                 self._compare_window(window, new[0].label, protected, corrections, overlap)
         self.queue_all()
         return overlap
+
+    def _remove_other_forms(self, protected: Collection[int], overlap: Overlap, *, has_texts: bool) -> None:
+        """Remove the stored numbers that the new rows have only as texts, and the reverse, if `--texts` is the cause.
+
+        Without that option, a number and a text of one time can both be right, as in the exports of two tables.
+        """
+
+        @functools.cache
+        def had_texts(holder: int) -> bool:
+            file = self._store.read_record(holder)
+            return file is not None and bool(file.options.texts)
+
+        for blocks in _group_blocks(self._rows.find("new")):
+            label = blocks[0].label
+            if label.stream != READINGS and not (label.stream == READINGS_TEXT and has_texts):
+                continue
+
+            other_stream = READINGS_TEXT if label.stream == READINGS else READINGS
+            others = [block._replace(label=label._replace(stream=other_stream)) for block in blocks]
+            sent = [block for block in self._find_near(others, "sent") if block.label.holder not in protected]
+            if other_stream == READINGS_TEXT:
+                sent = [block for block in sent if had_texts(block.label.holder)]
+            if not sent:
+                continue
+
+            for window in self._rows.read_windows([*blocks, *self._find_near(others, "new"), *sent], delete=sent):
+                new = window.get(label, {})
+                same_form = window.get(others[0].label, {})
+                for stored_label, named in window.items():
+                    if stored_label.role == "sent":
+                        self._write_without_other_forms(stored_label, named, new, same_form, overlap)
+
+    def _write_without_other_forms(
+        self,
+        label: Label,
+        stored: Mapping[str, Series],
+        new: Mapping[str, Series],
+        same_form: Mapping[str, Series],
+        overlap: Overlap,
+    ) -> None:
+        removed: dict[str, Counter[RowKey]] = {}
+        for name in stored.keys() & new.keys():
+            values = dict(zip(new[name].times, new[name].values, strict=True))
+            times = values.keys() - (same_form[name].times if name in same_form else ())
+            if keys := [key for key in stored[name].iterate_keys() if key[1] in times]:
+                removed[name] = Counter(keys)
+                overlap.replaced[label.holder] += len(keys)
+                conflict = Conflict(label.holder, *keys[0], values[keys[0][1]])
+                overlap.examples.setdefault(label.holder, (label.device, conflict))
+        self._write_without(label, stored.values(), removed)
 
     def _compare_window(
         self,

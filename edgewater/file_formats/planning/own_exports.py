@@ -38,7 +38,7 @@ _TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
 _WORKBOOK_ZONE = re.compile(rf'name="{WORKBOOK_ZONE_PROPERTY}"[^>]*>\s*<vt:lpwstr>([\w/+-]{{1,64}})<'.encode())
 _PROPERTIES_BYTES_MAX = 1 << 16
 _NOT_FINITE = ("NaN", "Infinity", "-Infinity")
-_FORMAT_OPTIONS = ("header_line", "columns", "missing", "total_row", "time_unit", "start", "interval")
+_FORMAT_OPTIONS = ("header_line", "columns", "texts", "missing", "total_row", "time_unit", "start", "interval")
 
 
 def _is_long(names: Sequence[str]) -> bool:

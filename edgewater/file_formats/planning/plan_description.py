@@ -148,6 +148,8 @@ def plan_to_arguments(plan: Plan, options: FileOptions | None = None) -> list[st
     else:
         words += [part for name in options.columns for part in ("--columns", name)]
 
+    words += [part for name in options.texts for part in ("--texts", name)]
+
     detected = [mark for column in plan.columns for mark in column.missing.split()]
     given = {mark.rpartition("=")[2] for mark in options.missing}
     for mark in dict.fromkeys([*options.missing, *(mark for mark in detected if mark not in given)]):

@@ -54,6 +54,7 @@ class ValueColumnPlanner:
         self._options = columns.options
         self._survey = columns.survey
         self._notes = columns.notes
+        self._text_indexes = {columns.index(name, "texts") for name in columns.options.texts}
         self._is_csv = columns.survey.table.format == "csv"
 
     def choose_columns(self, used_indexes: set[int]) -> tuple[tuple[int, ...], list[ClassifiedColumn]]:
@@ -131,13 +132,37 @@ class ValueColumnPlanner:
         return (names[0], values[0]) if len(names) == 1 else None
 
     def _is_row_number(self, column: ClassifiedColumn) -> bool:
-        if column.index or self._survey.table.header[0].strip().lower() not in _ROW_NUMBER:
+        if column.index or 0 in self._text_indexes or self._survey.table.header[0].strip().lower() not in _ROW_NUMBER:
             return False
         cells = self._columns.cells(column)
         return all(cell.isdigit() for cell in cells) and all(int(b) - int(a) == 1 for a, b in itertools.pairwise(cells))
 
     def plan_columns(self, columns: Sequence[ClassifiedColumn], *, is_long: bool) -> tuple[ColumnPlan, ...]:
         """Return the plan of each value column. In long format, one column can hold numeric and other readings."""
+        for index in sorted(self._text_indexes - {column.index for column in columns}):
+            if self._columns.all[index].filled:
+                raise SettingsError(
+                    f"--texts: column {quote_value(self._columns.names[index])} is not imported as a reading; "
+                    "choose the roles with --time and --columns, or leave the option out"
+                )
+
+        # The cells of a text column say nothing about the numbers of the others.
+        others = [column for column in columns if column.index not in self._text_indexes]
+        plans = {plan.index: plan for plan in self._plan_by_content(others, is_long=is_long)}
+        return tuple(plans.get(column.index) or self._plan_texts(column) for column in columns)
+
+    def _plan_texts(self, column: ClassifiedColumn) -> ColumnPlan:
+        numbers = [mark for mark in self._given_marks(column.name, numbers=True) if mark != "none"]
+        return ColumnPlan(
+            name=column.name,
+            index=column.index,
+            missing_words=(*self._missing_words(column), *numbers),
+            state_words=self._find_state_words(column),
+            texts=True,
+            keeps_words=True,
+        )
+
+    def _plan_by_content(self, columns: Sequence[ClassifiedColumn], *, is_long: bool) -> list[ColumnPlan]:
         words = {column.index: self._missing_words(column) for column in columns}
         columns = [clean_column(column, words[column.index], ()) for column in columns]
         affixes = {column.index: () if self._numbers_only else detect_affixes(column) for column in columns}
@@ -178,7 +203,7 @@ class ValueColumnPlanner:
             plans.append(plan)
 
         self._note_missing_marks(plans)
-        return tuple(plans)
+        return plans
 
     def _note_missing_marks(self, plans: Sequence[ColumnPlan]) -> None:
         """Add one note for all marks that were detected, and not given by the user."""

@@ -38,7 +38,7 @@ from .number_formats import (
 )
 from .timestamp_parser import TimestampParser
 
-__all__ = ["CellCache", "read_batches", "read_timed_blocks", "reading_name", "series_keys"]
+__all__ = ["CellCache", "keep_large_digits", "read_batches", "read_timed_blocks", "reading_name", "series_keys"]
 
 _CACHE_SIZE_MAX = 50_000
 _EXACT_MAX = float(1 << 53)
@@ -81,6 +81,8 @@ def _parse_cell(cell: str, column: ColumnPlan) -> ReadingValue:
     text = cell.strip()
     if _is_missing(text, column):
         return NO_READING
+    if column.keeps_words:
+        return ReadingValue(None, check_text(text))
     if column.texts:
         return to_reading_value(text)
 
@@ -97,7 +99,15 @@ def _parse_cell(cell: str, column: ColumnPlan) -> ReadingValue:
         if unit not in column.factors:
             return to_reading_value(text)
         return to_reading_value(float(plain) * column.factors[unit])
-    return to_reading_value(plain, numbers_in_text=True)
+    reading = to_reading_value(plain, numbers_in_text=True)
+    return reading if column.exact else keep_large_digits(reading, plain)
+
+
+def keep_large_digits(reading: ReadingValue, digits: str) -> ReadingValue:
+    """Add the text of an integer above 2^53, even if a float holds this one, so that no id of a column lacks it."""
+    if reading.text is None and abs(reading.number or 0) > _EXACT_MAX and digits.lstrip("+-").isdigit():
+        return ReadingValue(reading.number, digits)
+    return reading
 
 
 def read_batches(

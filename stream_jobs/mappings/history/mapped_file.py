@@ -68,12 +68,16 @@ def open_mapped_file(path: Path, config: Path, name: str, topic: str) -> MappedF
     return MappedFile(path, mapping, f"mapping {name} {digest}", topic, payload_bytes_max)
 
 
-def open_line_protocol(path: Path, device_tag: str) -> MappedFile:
-    """Return a file of line protocol for which there is no mapping. `device_tag` may name each point's device."""
+def open_line_protocol(path: Path, device_tag: str, texts: tuple[str, ...] = ()) -> MappedFile:
+    """Return a file of line protocol for which there is no mapping.
+
+    `device_tag` may name each point's device, and `texts` are the fields to store only as text.
+    """
     template = json.dumps(f"{{field:tags.{device_tag}}}" if device_tag else "file", ensure_ascii=False)
     text = f'[[mappings]]\nname = "import"\ntopic = "import"\nformat = "influx"\ndevice = {template}\n'
-    (mapping,) = parse_mappings(Path("--device-column"), text)
-    definition = f"{_LINE_PROTOCOL} {device_tag}"
+    texts_key = f"\ntexts = {json.dumps(sorted(set(texts)), ensure_ascii=False)}" if texts else ""
+    (mapping,) = parse_mappings(Path("--texts" if texts else "--device-column"), text + texts_key)
+    definition = f"{_LINE_PROTOCOL} {device_tag}{texts_key}"
     return MappedFile(path, mapping, definition, "", MappingSettings.payload_bytes_max, names_devices=bool(device_tag))
 
 
@@ -156,7 +160,11 @@ class MappedFile:
         """Raise SettingsError for an option that would have no effect."""
         allowed = ["time_unit"] if kind == _LINE_PROTOCOL else []
         if not self._has_mapping:
-            allowed.append("device_column")
+            allowed += ["device_column", "texts"]
+        elif options.texts:
+            raise SettingsError(
+                f"--texts does not apply to --mapping; add the key texts to mapping {self._mapping.name}"
+            )
         useless = [name for name, value in msgspec.structs.asdict(options).items() if value and name not in allowed]
         if self._is_topic_given and kind == _RECORDING:
             useless.append("topic")

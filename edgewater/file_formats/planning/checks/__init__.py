@@ -13,10 +13,11 @@ from edgewater.file_formats.plan import Plan
 from .cells import (
     check_bad_quality,
     check_dropped_signs,
-    check_leading_zeros,
+    check_lost_spellings,
     check_missing_words,
     check_thousands,
     check_times_in_lists,
+    check_words_as_numbers,
 )
 from .clocks import check_end_of_day, check_fractions_of_seconds, check_swapped_dates, check_twelve_hour_clock
 from .collisions import check_collisions, check_mixed_series, check_repeated_hour, check_sources_left_out
@@ -52,11 +53,12 @@ _CHECKS = (
     check_columns_left_out,
     check_sources_left_out,
     check_numbers_as_texts,
+    check_words_as_numbers,
     check_thousands,
     check_dropped_signs,
     check_bad_quality,
     check_extreme_values,
-    check_leading_zeros,
+    check_lost_spellings,
     check_missing_words,
 )
 

@@ -1,15 +1,16 @@
-"""Report the cells that are not stored as they are written: marks for missing values, grouped digits, leading zeros."""
+"""Report the cells that are not stored as they are written: marks for missing values, grouped digits, ids and words."""
 
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
 from edgewater.errors import quote_value
 from edgewater.file_formats.plan import ColumnPlan
 from edgewater.file_formats.planning.column_names import name_words
-from edgewater.file_formats.planning.columns import ClassifiedColumn
+from edgewater.file_formats.planning.columns import BOOLEAN_WORDS, ClassifiedColumn
 from edgewater.file_formats.reading.number_formats import (
     MISSING_MARKERS,
     cell_shape,
@@ -24,10 +25,11 @@ from .evidence import Evidence, list_names, option_answer
 __all__ = [
     "check_bad_quality",
     "check_dropped_signs",
-    "check_leading_zeros",
+    "check_lost_spellings",
     "check_missing_words",
     "check_thousands",
     "check_times_in_lists",
+    "check_words_as_numbers",
 ]
 
 _MARKS_SHOWN = 4
@@ -35,7 +37,9 @@ _GROUP = re.compile(r"(?<=9)[^9eE](?=999(?!9))")
 _GROUPS_MAX = 4
 """A number with more groups of digits is at least a million millions."""
 _DIGITS_GAP = 4
-_LEADING_ZERO = re.compile(r"0\d+")
+_IDENTIFIER = re.compile(r"0+[1-9]\d*|\d+[eE]\d+|\+\d{7,}")
+_VERSION = re.compile(r"\d+\.\d+0")
+_VERSION_NAME = re.compile(r"\b(version|firmware|fw|revision)\b")
 _COORDINATE = re.compile(r"\b(lat|latitude|lon|long|lng|longitude)\b")
 _QUALITY = re.compile(r"qual|\bqc\b|status")
 _BAD_QUALITY = re.compile(r"(bad|uncertain|invalid|questionable|suspect).*", re.IGNORECASE)
@@ -179,21 +183,76 @@ def check_bad_quality(evidence: Evidence) -> None:
             )
 
 
-def check_leading_zeros(evidence: Evidence) -> None:
-    """Note the columns of integers with leading zeros, which may be identifiers."""
-    found: list[tuple[ColumnPlan, str]] = []
-    for plan in evidence.numeric_plans:
-        column = evidence.columns[plan.index]
-        cells = sorted({*column.examples, *map(str.strip, column.survey.distinct)})
-        padded = next((cell for cell in cells if _LEADING_ZERO.fullmatch(cell) and cell.strip("0")), "")
-        if padded and all(map(str.isdigit, column.number_examples)):
-            found.append((plan, padded))
-    if found:
-        cell = found[0][1]
+def check_lost_spellings(evidence: Evidence) -> None:
+    """Note the cells that may be identifiers, and whose numbers are written in another way."""
+    lost = [(plan, cell) for plan in evidence.numeric_plans if (cell := _find_lost_spelling(evidence, plan))]
+    if lost:
+        changes = [f"{quote_value(cell)} becomes {evidence.number(plan, cell):.16g}" for plan, cell in lost]
         evidence.notes.append(
-            f"{list_names([plan for plan, _ in found])}: stored as numbers, so {quote_value(cell)} becomes "
-            f"{cell.lstrip('0')}; --device-column and --name-column keep an id as it is"
+            f"{list_names([plan for plan, _ in lost])}: stored as numbers, so {', '.join(changes[:_MARKS_SHOWN])}; "
+            f"{_describe_texts_option(lost[0][0])}"
         )
+
+
+def _find_lost_spelling(evidence: Evidence, plan: ColumnPlan) -> str:
+    """Return a cell such as 0417, 12E4, +4930123456 or the version 1.10 that is stored only as a number, or ""."""
+    column = evidence.columns[plan.index]
+    cells = {*column.examples, *column.survey.distinct}
+    has_fractions = any(re.search(r"\d[.,]\d", cell) for cell in column.number_examples)
+    if not has_fractions or evidence.plan.name_indexes:
+        pattern = _IDENTIFIER
+    elif _VERSION_NAME.search(name_words(plan.name)):
+        pattern = _VERSION
+    else:
+        return ""  # Loggers pad their measurements with zeros.
+
+    cells.update(row.cells[plan.index] for row in evidence.rows)
+    candidates = sorted(filter(pattern.fullmatch, map(str.strip, cells)))
+    return next((cell for cell in candidates if evidence.is_only_number(plan, cell)), "")
+
+
+def check_words_as_numbers(evidence: Evidence) -> None:
+    """Note that words such as Off become 1 and 0, unless their reading is a plain switch."""
+    findings = [(plan, words) for plan in evidence.plan.columns if (words := _find_doubtful_words(evidence, plan))]
+    if findings:
+        plan, words = findings[0]
+        numbers = {word: evidence.number(owner, word) for owner, own_words in findings for word in own_words}
+        changes = [f"{quote_value(word)} is stored as {number:g}" for word, number in numbers.items()]
+        missing = option_answer("missing", [f"{plan.name}={words[0]}"], "").option
+        evidence.notes.append(
+            f"{list_names([plan for plan, _ in findings])}: {', '.join(changes[:_MARKS_SHOWN])}; "
+            f"{missing} leaves it out, and {_describe_texts_option(plan)}"
+        )
+
+
+def _find_doubtful_words(evidence: Evidence, plan: ColumnPlan) -> list[str]:
+    """Return the words that become 1 or 0 among other numbers or words, or in a reading that has only Off."""
+    column = evidence.columns[plan.index]
+    if plan.keeps_words or not column.switches:
+        return []
+
+    readings: defaultdict[tuple[str, ...], set[str]] = defaultdict(set)
+    if evidence.plan.name_indexes:
+        for row in evidence.rows:
+            name = tuple(row.cells[index].strip() for index in evidence.plan.name_indexes)
+            readings[name].add(row.cells[plan.index].strip())
+    # The profile has every word of the column, also one that is too rare for the sample.
+    if not any(cell.lower() in BOOLEAN_WORDS for cells in readings.values() for cell in cells):
+        readings[()] = set(column.examples)
+
+    doubtful: set[str] = set()
+    for cells in readings.values():
+        filled = {
+            cell for cell in cells - {"", column.name, *plan.missing_words} if cell.lower() not in MISSING_MARKERS
+        }
+        words = {cell for cell in filled if cell.lower() in BOOLEAN_WORDS}
+        if words != filled or {word.lower() for word in words} == {"off"}:
+            doubtful |= words
+    return sorted(doubtful)
+
+
+def _describe_texts_option(plan: ColumnPlan) -> str:
+    return f"--texts {shlex.quote(plan.name)} stores the whole column as text"
 
 
 def check_times_in_lists(evidence: Evidence) -> None:

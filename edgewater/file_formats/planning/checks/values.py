@@ -117,7 +117,7 @@ def check_numbers_as_texts(evidence: Evidence) -> None:
         column = evidence.columns[plan.index]
         if names_series(column) or (plan.texts and (is_status(column) or column.kinds.total() > 2 * column.kinds[""])):
             continue
-        if plan.texts and find_list(column):
+        if plan.keeps_words or (plan.texts and find_list(column)):
             continue
 
         texts = _texts_in(evidence, plan, column)

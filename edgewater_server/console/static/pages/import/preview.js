@@ -22,6 +22,8 @@ const FIXED_MEANINGS = new Map([
   ["name", "name of a reading"],
   ["value", "its value"],
 ]);
+const IMPORTED_MEANINGS = ["reading", "text"];
+const MEANINGS = [...IMPORTED_MEANINGS, "device", "left out"];
 
 /** @param {number} at */
 function formatTime(at) {
@@ -137,7 +139,7 @@ function importedValue({ lands, meaning, unit }) {
  */
 function buildMeaningOptions(column, meaning, { file, preview }) {
   const others = preview.columns
-    .filter((other) => other.meaning === "reading" && other !== column)
+    .filter((other) => IMPORTED_MEANINGS.includes(other.meaning) && other !== column)
     .map(({ name }) => name);
   /** @type {Api.FileOptions} */
   const options = {};
@@ -145,7 +147,11 @@ function buildMeaningOptions(column, meaning, { file, preview }) {
     options.device_column = meaning === "device" ? column.name : "";
   }
   if (meaning === "left out" || file.options.columns.length) {
-    options.columns = meaning === "reading" ? [...others, column.name] : others;
+    options.columns = IMPORTED_MEANINGS.includes(meaning) ? [...others, column.name] : others;
+  }
+  if (meaning === "text" || column.meaning === "text") {
+    const texts = [...file.options.texts].filter((name) => name !== column.name);
+    options.texts = meaning === "text" ? [...texts, column.name] : texts;
   }
   return options;
 }
@@ -156,7 +162,7 @@ function Columns(props) {
     const setMeaning = handleValue((meaning) => props.actions.setOptions(buildMeaningOptions(column, meaning, props)));
     return html`
       <select aria-label="${column.name} is read as" value=${column.meaning} onChange=${setMeaning}>
-        ${["reading", "device", "left out"].map((meaning) => html`<option value=${meaning}>${meaning}</option>`)}
+        ${MEANINGS.map((meaning) => html`<option value=${meaning}>${meaning}</option>`)}
       </select>
     `;
   };

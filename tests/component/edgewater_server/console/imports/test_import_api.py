@@ -201,3 +201,10 @@ def test_answers_to_several_checks_add_up_and_the_preview_says_what_is_left_out(
         options = FileOptions(**{answer["field"]: tuple(answer["value"].split("\n"))})  # as import.js does
     assert options.accept == ("series", "extremes")
     assert "left out: 1 line above the table, from 'Boiler house'" in build_preview(path, options, tmp_path)["notes"]
+
+
+def test_preview_shows_a_column_of_texts_with_its_spelling(tmp_path: Path) -> None:
+    path = tmp_path / "gate.csv"
+    path.write_text("time,card\n2026-03-13T08:00Z,0417\n")
+    _, card = build_preview(path, FileOptions(texts=("card",)), tmp_path)["columns"]
+    assert (card["meaning"], card["lands"]) == ("text", "0417")
