@@ -116,6 +116,24 @@ def test_file_imported_in_the_browser_is_recognized_by_the_import_command(consol
     assert "all 50 rows are already imported, device attic" in again.stdout
 
 
+def test_console_reads_a_column_as_text_and_as_a_reading_again(console: str, tmp_path: Path) -> None:
+    requires("chromium")
+    file = tmp_path / "gate.txt"
+    file.write_text("time,card\n2026-03-13T08:00Z,0417\n")
+    select = """document.querySelector('select[aria-label="card is read as"]')"""
+    with Browser(tmp_path) as browser:
+        browser.open(f"{console}/import.html", width=1440, height=900)
+        browser.until("document.querySelector('#file') !== null")
+        chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
+        browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
+        for meaning, shown in (("text", "0417"), ("reading", "417")):
+            browser.until(f"{select} !== null")
+            browser.value(f"{select}.value = '{meaning}'; {select}.dispatchEvent(new Event('change'))")
+            browser.until(f"{select}?.closest('tr').lastElementChild.textContent.trim() === '{shown}'")
+            assert ("--texts=card" in browser.value("document.body.textContent")) == (meaning == "text")
+        assert browser.errors == []
+
+
 def test_console_acknowledges_and_closes_an_alarm_and_saves_valid_device_attributes(
     console: str, tmp_path: Path
 ) -> None:
