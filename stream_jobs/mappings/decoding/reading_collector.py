@@ -43,6 +43,8 @@ _EXACT_INTEGER_MAX = 1 << 53
 _FLOAT_MAX = sys.float_info.max
 _FLOAT_MIN = -_FLOAT_MAX
 _INTEGER = re.compile(r"[+-]?[0-9]+")
+_MEASUREMENT = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:\.[0-9]{1,30})?")
+"""Most numbers in quotes look like this, and need no further check."""
 
 
 class TopicRoute(NamedTuple):
@@ -71,13 +73,15 @@ class TopicRoute(NamedTuple):
             return None, "", False
         if bare in rule.values:
             return rule.values[bare], None, False
+        if bare < "A" and _MEASUREMENT.fullmatch(bare):  # The comparison spares most words the slower match.
+            return float(bare), None, False
 
         number, text = to_reading_value(bare, numbers_in_text=True)
         if number is None or text is not None:
             return number, text, False
         if abs(number) > _EXACT_INTEGER_MAX and _INTEGER.fullmatch(bare.strip()):
             return number, bare, False
-        return number, None, "." not in value and looks_like_id(value)
+        return number, None, looks_like_id(value)
 
 
 class LeftOut:

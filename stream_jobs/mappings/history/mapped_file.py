@@ -32,6 +32,7 @@ from edgewater.system.zone_offsets import describe_skipped_time
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.line_decoder import UNTIMED
+from stream_jobs.mappings.decoding.spellings import describe_lost_ids
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
@@ -312,6 +313,8 @@ class MappedFile:
             for device, (first, second) in collisions
         ]
         notes += self._decoder.lines.warnings.values()
+        if self._decoder.lost_spellings:
+            notes.append(describe_lost_ids(self._decoder.lost_spellings))
         if self._times.is_doubtful:
             notes.append("a series steps back several times in autumn's repeated hour, so its times may be an hour off")
         if self._unmapped:

@@ -84,7 +84,7 @@ def check_mappings(
             findings += check_times_in_names(own_traces)
             findings += check_compact_dates(own_traces)
             findings += check_modifiers(own_traces)
-            findings += check_stored_values(own_traces)
+            findings += check_stored_values(mapping, own_traces)
             findings += check_spellings(mapping, own_traces)
         results.append(findings)
 

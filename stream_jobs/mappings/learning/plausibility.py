@@ -192,11 +192,12 @@ def _check_rival_time(trace: Trace, path: LeafPath, value: object) -> Finding | 
     )
 
 
-def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
+def check_stored_values(mapping: Mapping, traces: Sequence[Trace]) -> Iterator[Finding]:
     """Report texts that hold numbers or encoded data, and values that only their position in a list names."""
     texts: dict[str, list[str]] = defaultdict(list)
     units: dict[tuple[str, str], set[str]] = defaultdict(set)
     positional: dict[str, bool] = {}
+    listed = mapping.rules[0].texts
 
     for trace in traces:
         for path, value, use in trace.leaves:
@@ -204,7 +205,8 @@ def check_stored_values(traces: Sequence[Trace]) -> Iterator[Finding]:
                 row = trace.rows[number]
                 if unit := find_unit(value):
                     units[row.device, row.name].add(unit)
-                if isinstance(row.value, str) and _hides_numbers(path, row.value):
+                is_listed = listed is not None and listed.covers(row.name, [format_path(path), *list_field_names(path)])
+                if isinstance(row.value, str) and not is_listed and _hides_numbers(path, row.value):
                     texts[row.name].append(row.value)
 
                 is_position = len(path) == 1 and str(path[0]).isdecimal()

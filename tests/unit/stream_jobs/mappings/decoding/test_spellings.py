@@ -12,9 +12,11 @@ from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.decoding.spellings import LOST_SPELLINGS_MAX
+from stream_jobs.mappings.history.mapped_file import open_mapped_file
 from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
+from tests.support.fakes.import_harness import MemoryImportHarness
 
 PLAIN = 'topic = "#"\ndevice = "d"\n'
 IDS = ["0004417265", "241408E4", "0000E123", "0E123456", "1E999999", "1.10", "7", "off", "NaN", "9007199254740993"]
@@ -117,6 +119,7 @@ def test_check_names_each_lost_spelling_until_it_is_listed(tmp_path, capsys):
 
     output = check('texts = ["card", "tag", "firmware", "crad"]')
     assert "is read as" not in output
+    assert "warning" not in output
     assert "note: crad in `texts` matches nothing" in output
 
 
@@ -126,3 +129,17 @@ def test_learn_offers_texts_for_a_lost_id():
     assert "left out: badge (an identifier; if you store it, list it in `texts`" in text
     assert "'007' in program is read as 7" in text
     assert 'texts = ["program"]' in text
+
+
+def test_import_honours_texts_and_otherwise_notes_the_lost_id(tmp_path):
+    recording = tmp_path / "recording"
+    recording.write_text('gates/a {"at": 1767225600, "card": "007"}\n')
+    config = tmp_path / "edgewater.toml"
+    for number, (keys, stored) in enumerate([("", 7), ('texts = ["card"]', "007")]):
+        config.write_text(f'[[mappings]]\nname = "m"\n{PLAIN}time = "at"\n{keys}')
+        (tmp_path / str(number)).mkdir()
+        harness = MemoryImportHarness(tmp_path / str(number))
+        file = open_mapped_file(recording, config, "m", "")
+        harness.run_import(recording, "", "", file)
+        assert [value for *_, value in harness.rows()] == [stored]
+        assert any("'007' in card is read as 7" in note for note in file.list_notes()) == (not keys)
