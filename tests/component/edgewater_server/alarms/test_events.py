@@ -85,7 +85,8 @@ class Ward(Site):
 
     @property
     def messages(self):
-        return [json.loads(line) for line in (self.folder / "log.jsonl").read_text().splitlines()]
+        messages = map(json.loads, (self.folder / "log.jsonl").read_text().splitlines())
+        return [message for message in messages if message["alarm"] == "help"]
 
     @property
     def told(self):
