@@ -42,6 +42,14 @@ def test_listed_field_is_stored_only_as_the_text_that_was_sent(payload_format):
     assert not decoder.lost_spellings
 
 
+@pytest.mark.parametrize(
+    ("payload_format", "payload"), [("json", b'{"card": "007", "level": 2}'), ("influx", b'm card="007",level=2')]
+)
+def test_listed_field_beside_a_number_survives_the_caches_of_layouts(payload_format, payload):
+    decoder = make_decoder(f'{PLAIN}format = "{payload_format}"\ntexts = ["card"]')
+    assert [list_values(decoder, payload) for _ in range(2)] == [[2, "007"]] * 2
+
+
 def test_listed_plain_value_keeps_its_spelling_and_others_stay_numbers():
     decoder = make_decoder(PLAIN + 'texts = ["card"]')
     for text in IDS:
