@@ -1,13 +1,14 @@
 """Give the items of a recording their times in autumn's repeated hour. No I/O.
 
 A message may list a series in either direction, and may repeat earlier rows. So the items of each message are ordered
-by themselves, and only the newest times of two messages are compared.
+by themselves, and the newest times of two messages are compared.
 
-Limits: a few numbers are kept for each series that has rows on a day when the clocks change.
+Limits: the last message is summarized for each series that has rows on a day when the clocks change.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
@@ -18,6 +19,7 @@ from edgewater.file_formats.plan import TimePlan
 from edgewater.system.repeated_hour import RepeatedHour
 from edgewater.system.series_directions import SeriesDirections
 from edgewater.system.zone_offsets import HOUR_US
+from edgewater.text.date_formats import DAY_US
 from stream_jobs.mappings.decoding.decoded_items import DecodedItem
 from stream_jobs.mappings.decoding.item_order import list_series_keys
 from stream_jobs.mappings.decoding.payload_times import DstTime, load_offsets
@@ -32,6 +34,19 @@ class DecodedMessage(NamedTuple):
     line: int
     topic: str
     items: list[DecodedItem]
+
+
+class _SeriesPart(NamedTuple):
+    """The rows of one series in one message. `rows` has a hash of each row in the repeated hour."""
+
+    oldest: DstTime
+    newest: DstTime
+    ends_in_second: bool
+    rows: frozenset[int]
+
+    @property
+    def newest_us(self) -> int:
+        return self.newest.second_us if self.ends_in_second else self.newest.first_us
 
 
 class RecordingTimes:
@@ -49,7 +64,8 @@ class RecordingTimes:
         self._ordered_topics = frozenset(plan.ordered_topics)
         self._has_unordered_list = False
         self._list_directions: dict[str, int] = {}
-        self._series_newest_us: dict[str, int] = {}
+        self._list_steps = Counter[str]()
+        self._previous: dict[str, _SeriesPart] = {}
         self._topic_newest_us: dict[str, int] = {}
         self._unordered_topics: set[str] = set()
         self._topics_with_rare_series: set[str] = set()
@@ -83,11 +99,13 @@ class RecordingTimes:
             for key in keys[at]:
                 series.setdefault(key, []).append(at)
 
+        hashes = {at: _hash_values(items[at]) for at, time in times.items() if time.is_repeated}
         folds: dict[int, list[bool]] = {at: [] for at in times}
         for key, members in series.items():
             first = members[0]
             ordered = self._order_list(f"{topic}\n{items[first].device}", members, times)
-            own_folds = self._resolve_series(key, [times[at] for at in ordered], may_repeat=keys[first][key])
+            rows = frozenset(hashes[at] for at in members if at in hashes)
+            own_folds = self._resolve_series(key, [times[at] for at in ordered], rows, may_repeat=keys[first][key])
             for at, fold in zip(ordered, own_folds, strict=True):
                 folds[at].append(fold)
 
@@ -113,7 +131,9 @@ class RecordingTimes:
 
         direction = self._list_directions.get(sender)
         if direction is None:
-            direction = _guess_direction(steps)
+            # The recording begins in the repeated hour, where all steps but one go in the lists' direction.
+            self._list_steps[sender] += sum(1 if b.local_us > a.local_us else -1 for a, b in steps)
+            direction = -1 if self._list_steps[sender] < 0 else 1
         has_repeated_time = any(times[at].is_repeated for at in members)
         self.has_lists |= has_repeated_time
         if direction:
@@ -121,29 +141,36 @@ class RecordingTimes:
         self._has_unordered_list |= has_repeated_time
         return sorted(members, key=lambda at: times[at].local_us)
 
-    def _resolve_series(self, key: str, times: list[DstTime], *, may_repeat: bool) -> list[bool]:
+    def _resolve_series(self, key: str, times: list[DstTime], rows: frozenset[int], *, may_repeat: bool) -> list[bool]:
         """Return whether each of a message's times, given oldest first, is in the second occurrence."""
         if self.hour.is_descending(key):
-            return [bool(self.hour.resolve_fold(key, time.local_us, may_repeat=may_repeat)) for time in times[::-1]][
-                ::-1
-            ]
+            folds = [bool(self.hour.resolve_fold(key, time.local_us, may_repeat=may_repeat)) for time in times[::-1]]
+            return folds[::-1]
 
         oldest, newest = times[0], times[-1]
+        previous = self._previous.get(key)
+        if previous and previous.newest.local_us // DAY_US != newest.local_us // DAY_US:
+            previous = None  # It is from another change of the clocks.
         second_from = self._find_second_occurrence(key, times)
-        previous_us = self._series_newest_us.get(key)
         has_stepped_back = bool(self.hour.resolve_fold(key, newest.local_us, may_repeat=may_repeat))
+        if previous and previous.newest.is_repeated and newest.is_repeated:
+            # Of two messages that end in the repeated hour, one that begins before it is the earlier.
+            self.hour.steps_around[key] += oldest.is_repeated - previous.oldest.is_repeated
+
         if second_from is not None:
             folds = [at >= second_from for at in range(len(times))]
         elif not oldest.is_repeated:
             folds = [False] * len(times)
         elif not newest.is_repeated:
-            folds = [previous_us is None or oldest.first_us <= previous_us] * len(times)
+            folds = [previous is None or oldest.first_us <= previous.newest_us] * len(times)
+        elif previous and previous.newest.is_repeated:
+            # The newest times of long messages can hide the step back, which then lies in or between them.
+            starts_over = oldest.local_us < previous.newest.local_us and rows.isdisjoint(previous.rows)
+            folds = [has_stepped_back or previous.ends_in_second or starts_over] * len(times)
         else:
-            # A message of more than an hour has the step back inside it, where the newest times do not show it.
-            follows_second = previous_us is not None and newest.first_us < previous_us <= newest.second_us
-            folds = [has_stepped_back or follows_second] * len(times)
+            folds = [has_stepped_back] * len(times)
 
-        self._series_newest_us[key] = newest.second_us if folds[-1] else newest.first_us
+        self._previous[key] = _SeriesPart(oldest, newest, folds[-1], rows)
         return folds
 
     def _find_second_occurrence(self, key: str, times: list[DstTime]) -> int | None:
@@ -171,11 +198,8 @@ class RecordingTimes:
         return [max(own_us, time_us) for own_us in times_us] if topic in self._ordered_topics else times_us
 
 
-def _guess_direction(steps: Sequence[tuple[DstTime, DstTime]]) -> int:
-    """Return the direction, 1 or -1, in which a list within the repeated hour covers the shorter period."""
-    forwards_us = sum((b.local_us - a.local_us) % (a.second_us - a.first_us) for a, b in steps)
-    backwards_us = sum((a.local_us - b.local_us) % (a.second_us - a.first_us) for a, b in steps)
-    return 1 if forwards_us <= backwards_us else -1
+def _hash_values(item: DecodedItem) -> int:
+    return hash((item.time_us, *item.readings.items(), *item.texts.items()))
 
 
 def plan_local_times(

@@ -150,6 +150,27 @@ def test_recording_that_begins_in_the_repeated_hour_shows_the_direction_of_its_l
     assert stored == true
 
 
+@pytest.mark.parametrize(
+    "windows",
+    [
+        [[-90, -75, -60], [-45, -30, -15], [0, 15, 30, 45], [60, 75]],
+        [[-15, -30, -45, -60, -75, -90], [15, 0]],
+        [[10], [-10, -30, -50, -70, -90]],
+        [[-10, -50]],
+        [[-90, -80], [-40, -30], [-40, -30], [-20, -10], [0, 10]],
+    ],
+)
+def test_short_recordings_and_messages_of_any_size_get_their_true_times(harness, windows):
+    stored, true = read_times(harness, [("a", [*map(build_item, window)]) for window in windows])
+    assert stored == true
+
+
+def test_series_starts_anew_in_the_next_autumn(harness):
+    minutes = [-100, -20, 20, *(minute + 364 * 24 * 60 for minute in (-40, -10, 20, 80))]
+    stored, true = read_times(harness, build_messages(minutes))
+    assert stored == true
+
+
 def test_unsorted_lists_keep_their_times_and_get_a_note(harness):
     messages = [("a", [build_item(window[at]) for at in (1, 3, 0, 2)]) for window in list_windows(5, 4, 4)]
     path, source = write_recording(harness, messages)
