@@ -59,6 +59,7 @@ class SeriesRules(NamedTuple):
     normal: frozenset[float | str] | None
     """The values that all rules with `not_equals` accept, or None if there is no such rule."""
     has_state: bool
+    has_events: bool
 
     @classmethod
     def from_rules(cls, alarms: list[AlarmRule]) -> SeriesRules:
@@ -75,7 +76,8 @@ class SeriesRules(NamedTuple):
         normal = None
         if accepted := [frozenset(rule.equals) for rule in alarms if rule.is_negated]:
             normal = frozenset.intersection(*accepted)
-        return cls(alarms, timed, low, high, equals, normal, any(rule.is_state for rule in alarms))
+        has_state = any(rule.is_state for rule in alarms)
+        return cls(alarms, timed, low, high, equals, normal, has_state, any(rule.is_event for rule in alarms))
 
     def is_triggered_by(self, value: float | str) -> bool:
         if self.normal is not None and value not in self.normal and not is_unavailable(value):
@@ -134,7 +136,7 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
         return self.since + self.skipped + timedelta(seconds=alarm.hold_s)
 
     def get_end_time(self, alarm: AlarmRule) -> datetime | None:
-        if self.raised and alarm.is_event:
+        if self.raised and alarm.lasts_s:
             return self.since + self.skipped + timedelta(seconds=alarm.lasts_s)
         if self.over is None:
             return None
@@ -197,7 +199,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
     ) -> list[Occurrence]:
         """Process the next value, and return the alarms that have ended since the previous one."""
         was_active = self.is_active
-        had_only_events = was_active and self._has_only_events()
+        had_only_events = rules.has_events and was_active and self._has_only_events()
         ended = self.pass_time(rules, at, received, era) if was_active else []
         if had_only_events and not self.is_active and at > self.spans[-1][1]:
             # A button sends nothing but matches. In one endless span, a duplicate would replay its whole history.
@@ -241,7 +243,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
             return None
         if alarm.hours is not None and at - self.era.back not in alarm.hours:
             return None
-        if alarm.is_event:
+        if alarm.lasts_s:
             return self._raise_event(alarm, at, value) if alarm.is_triggered_by(value) else None
 
         run = self.runs.get(alarm.name)
@@ -329,7 +331,7 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         """Apply `holds`, `ends_after` and `lasts` up to `until`. Return the alarm if that ends it."""
         if (run := self.runs.get(alarm.name)) is None:
             return None
-        if alarm.is_event:
+        if alarm.lasts_s:
             return self._expire_event(alarm, run, until, era)
         if alarm.holds and until >= run.get_raise_time(alarm):
             run.raised = True
