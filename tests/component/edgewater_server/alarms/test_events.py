@@ -342,6 +342,13 @@ def test_rule_without_lasts_keeps_the_digest_of_the_last_release(tmp_path):
     assert msgspec.msgpack.decode(detector.take_changes()["rules"]) == {"help": "419f1f68543fc15e"}
 
 
+def test_adding_or_changing_lasts_is_an_edit(tmp_path):
+    detector = EditDetector(defaultdict(dict))
+    versions = (STATE + "holds = false\n", BUTTON, BUTTON, BUTTON.replace("5m", "6m"))
+    edits = [detector.compare([parse_rule(tmp_path, rule)], lambda _: {}, ()) for rule in versions]
+    assert [edit is not None for edit in edits] == [False, True, False, True]
+
+
 @pytest.mark.parametrize(
     ("rule", "error"),
     [
