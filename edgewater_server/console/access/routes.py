@@ -43,6 +43,7 @@ ROUTES = {
     "GET /api/device": Audience.LIMITED,
     "GET /api/newest": Audience.LIMITED,
     "GET /api/series": Audience.LIMITED,
+    "GET /api/selected-readings": Audience.LIMITED,
     "GET /api/columns": Audience.LIMITED,
     "GET /api/kinds": Audience.LIMITED,
     "GET /api/alarms": Audience.LIMITED,

@@ -13,7 +13,7 @@ job's results counts as an SQL panel.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -29,6 +29,7 @@ from edgewater_server.console.reading_kinds.alarm_states import query_alarm_stat
 from edgewater_server.console.reading_kinds.counters import choose_bar_width
 from edgewater_server.console.reading_kinds.macro_input import CONTEXT_S, Series
 from edgewater_server.console.reading_kinds.periods import Period
+from edgewater_server.console.reading_kinds.state_lines import query_state_lines
 from edgewater_server.console.reading_kinds.states import query_states
 from edgewater_server.console.sql.query_api import BATCH_ROWS, preview_result
 from edgewater_server.network_sql import MEMORY_BYTES
@@ -268,15 +269,17 @@ class _PanelReader:
             uses = self._query_use(counters, panel.every or "")
             result["counters"] = self._describe_histories(uses, "last_at")
         if states := self._choose_lines(panel, ReadingKind.STATE):
-            histories = self._query_states(states, self.step)
+            histories = self._query_states(query_state_lines, states, self.step)
             self._add_alarm_states(histories)
             result["states"] = self._describe_histories(histories, "durations")
         return result
 
-    def _query_states(self, readings: list[_Reading], step: int) -> dict[_Reading, dict[str, Any]]:
-        query = partial(query_states, self._snapshot, Series(readings), self._period, step)
+    def _query_states(
+        self, function: Callable[..., dict[_Reading, dict[str, Any]]], readings: list[_Reading], step: int
+    ) -> dict[_Reading, dict[str, Any]]:
+        query = partial(function, self._snapshot, Series(readings), self._period, step)
         devices = [device for device, _ in readings]
-        return self._histories.reuse(("states", tuple(readings), step), query, STATE_TABLES, devices, CONTEXT_S)
+        return self._histories.reuse((function, tuple(readings), step), query, STATE_TABLES, devices, CONTEXT_S)
 
     def _add_alarm_states(self, items: dict[_Reading, dict[str, Any]]) -> None:
         query = partial(query_alarm_states, self._snapshot, list(items), self._period)
@@ -344,7 +347,7 @@ class _PanelReader:
         held_step = max(self.step, choose_step(self._end - self._start, points))
 
         held = [reading for reading in items if self._fleet.get_kind(*reading) == ReadingKind.STATE]
-        for reading, history in self._query_states(held, held_step).items():
+        for reading, history in self._query_states(query_states, held, held_step).items():
             items[reading]["history"] = history
 
         sampled = [item for item in result["values"] if "history" not in item]

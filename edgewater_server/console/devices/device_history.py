@@ -80,15 +80,21 @@ def round_range(start_s: float, end_s: float) -> tuple[int, int]:
 
 
 def query_series(
-    snapshot: InternalSnapshot, device: str, start_s: float, end_s: float, points: int, names: Sequence[str] = ()
+    snapshot: InternalSnapshot,
+    device: str,
+    start_s: float,
+    end_s: float,
+    points: int,
+    names: Sequence[str] = (),
+    step_s: int | None = None,
 ) -> dict[str, Any]:
     """Return the readings `names` (default: all) of `device`, in buckets. The range is widened to whole minutes.
 
-    Each reading has the lists `at` (the starts of its non-empty buckets), `count`, `sum`, `min` and `max`. Raise
-    RejectError if the time range is invalid.
+    Each reading has the lists `at` (the starts of its non-empty buckets), `count`, `sum`, `min` and `max`. The buckets
+    are `step_s` long, or else as short as `points` allows. Raise RejectError if the time range is invalid.
     """
     start, end = round_range(start_s, end_s)
-    step = choose_step(end - start, max(1, min(points, POINTS_MAX)))
+    step = step_s or choose_step(end - start, max(1, min(points, POINTS_MAX)))
     step, lines = query_lines(snapshot, ([device], start, end), step, names)
     readings = [{"name": name, **lines[device, name]} for _, name in sorted(lines)]
     return {

@@ -1,4 +1,4 @@
-"""Write devices' readings, their rows in a stream, or a dashboard's results of jobs as a file. The user gives no SQL.
+"""Write devices' readings, a stream's rows, a chart's lines or a dashboard's results of jobs as a file, without SQL.
 
 Guarantees: a device, stream or dashboard that the user may not see is refused like one that does not exist. A file
 whose period has lost rows to retention says so in its name.
@@ -33,7 +33,9 @@ from lake.devices.selector import Selector
 from lake.query.errors import QueryTimeoutError
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-from .device_history import round_range
+from .chart_download import query_chart_table, write_table
+from .chart_lines import parse_grid, parse_lines
+from .device_history import explain_expired_range, round_range
 from .download_queries import DownloadRange, build_readings_query, build_stream_query
 from .stored_devices import list_devices_with_readings
 from .stream_columns import list_streams
@@ -75,6 +77,8 @@ class ReadingDownloads:
         with self._take_turn(user):
             fleet = self._fleet_reader.read(snapshot, visible)
             try:
+                if "lines" in params:
+                    return _write_chart(snapshot.with_timezone(timezone), fleet, params, suffix, now_s)
                 if "dashboard" not in params:
                     return _write_readings(snapshot.with_timezone(timezone), fleet, params, suffix, now_s)
                 dashboard = self._open_dashboard(snapshot, fleet, params["dashboard"])
@@ -115,6 +119,16 @@ def _write_readings(
 
     stem = _name_file(stream, span[0], snapshot.timezone)
     return Download(_write_file(snapshot, sql, suffix), stem, suffix, _MEDIA_TYPES[suffix], " ".join(notes))
+
+
+def _write_chart(
+    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, now_s: float
+) -> Download:
+    grid = parse_grid(params)
+    table = query_chart_table(snapshot, fleet, parse_lines(params["lines"]), grid, now_s)
+    stem = _name_file("chart", grid.start_s, snapshot.timezone)
+    expiry = explain_expired_range(snapshot, grid.start_s)
+    return Download(write_table(table, suffix), stem, suffix, _MEDIA_TYPES[suffix], expiry, grid.note)
 
 
 def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str) -> Download:

@@ -4,9 +4,10 @@
     GET  /api/values   the latest readings of the same devices; with ?times each is {"value": ..., "at": ...}
     GET  /api/device   one device; ?id=
     GET  /api/newest   the newest pictures, arrays and other bytes of one device; ?id=
-    GET  /api/series   chart data; ?device= &from= &to= (Unix seconds) &points= &name=
+    GET  /api/series   chart data; ?device= &from= &to= (Unix seconds) &points= or &interval= (seconds) &name=
     GET  /api/columns  the same for the numeric columns of a device's streams; ?device= &from= &to= &points=
     GET  /api/kinds    a device's counters as their use, and its states as steps; ?device= &from= &to=
+    GET  /api/selected-readings  the lines that a selector adds to a chart; ?devices= &name= &lines=
 
 A limited viewer gets the same answer for another customer's device as for one that does not exist. The modules that
 need the lake's libraries are imported on first use.
@@ -16,16 +17,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.names import decode_device_name, label_device
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.query_params import get_number_param
 
 from .device_list import DeviceListCache, DeviceSearchResult
 
 if TYPE_CHECKING:
+    from edgewater_server.console.dashboards.fleet import FleetReader
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
 __all__ = ["DeviceHandler", "DeviceRequest", "DeviceRoutes", "UnknownDeviceError"]
@@ -68,6 +70,7 @@ class DeviceRoutes:
             "/api/series": self._get_series,
             "/api/columns": self._get_stream_columns,
             "/api/kinds": self._get_counters_and_states,
+            "/api/selected-readings": self._get_selected_readings,
         }
 
     def _search_devices(self, request: DeviceRequest) -> DeviceSearchResult:
@@ -119,25 +122,31 @@ class DeviceRoutes:
         return values
 
     def _get_series(self, request: DeviceRequest) -> object:
-        from lake.devices.registry import make_metadata_lookup, read_registry
-
-        from .device_history import POINTS_MAX, query_series
+        from .chart_lines import parse_grid, query_device_lines
 
         name = request.params.get("device", "")
         _check_visible(request, name)
-        start_s, end_s = _get_span(request)
-        points = int(get_number_param(request.params, "points", POINTS_MAX))
+        grid = parse_grid(request.params)
 
         snapshot = self._get_snapshot().with_timezone(request.timezone)
-        chart = query_series(snapshot, name, start_s, end_s, points, request.reading_names)
-        if "named" in request.params:
-            values = make_metadata_lookup(read_registry(snapshot, name))(name)
-            chart = {**chart, **{key: values[key] for key in ("name", "site") if key in values}}
-            if decode_device_name(name):
-                chart["name"] = label_device(name, values.get("name"))
-
+        chart = query_device_lines(snapshot, name, request.reading_names, grid, time.time())
         units = self._devices.get_units(name)
         return {**chart, "units": units} if units else chart
+
+    @cached_property
+    def _fleet_reader(self) -> FleetReader:
+        from edgewater_server.console.dashboards.fleet import FleetReader
+
+        return FleetReader()
+
+    def _get_selected_readings(self, request: DeviceRequest) -> object:
+        from .chart_lines import describe_selection, parse_lines
+
+        params, visible = request.params, request.visible
+        fleet = self._fleet_reader.read(self._get_snapshot(), visible)
+        listed = self._devices.list_devices() if visible is None else self._devices.list_visible(visible)
+        present = parse_lines(params.get("lines", "[]"))
+        return describe_selection(fleet, listed, params.get("devices", ""), params.get("name", ""), present)
 
     def _get_stream_columns(self, request: DeviceRequest) -> object:
         from .device_history import POINTS_MAX

@@ -15,7 +15,7 @@ from .alarm_states import query_alarm_states
 from .counters import choose_bar_width, query_use
 from .macro_input import Series
 from .periods import Period
-from .states import query_states
+from .state_lines import query_state_lines
 
 __all__ = ["query_counters_and_states"]
 
@@ -57,7 +57,7 @@ def query_counters_and_states(
         uses = query_use(snapshot, select(stream, ReadingKind.COUNTER), period, choose_bar_width(end - start))
         counters += [describe_column(registry_values, stream, name) | use for (_, name), use in uses.items()]
 
-        histories = query_states(snapshot, select(stream, ReadingKind.STATE), period, step)
+        histories = query_state_lines(snapshot, select(stream, ReadingKind.STATE), period, step)
         if not stream:
             for reading, names in query_alarm_states(snapshot, list(histories), period).items():
                 histories[reading]["alarm_states"] = sorted(names)

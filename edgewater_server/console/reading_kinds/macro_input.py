@@ -27,6 +27,7 @@ __all__ = [
     "CONTEXT_S",
     "Reading",
     "Series",
+    "find_start",
     "round_down",
     "select_counter_columns",
     "select_minutes",
@@ -67,17 +68,17 @@ class Series:
 
 def select_counter_columns(snapshot: InternalSnapshot, series: Series, period: Period) -> str:
     """Return a SELECT of the values of a stream's columns from which the counters' use in `period` follows."""
-    start_s = _find_start(snapshot, period, [series.stream])
+    start_s = find_start(snapshot, period, [series.stream])
     return _select_columns(snapshot, series, start_s, period.end_s + CONTEXT_S)
 
 
 def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period) -> str:
     """Return a SELECT of the numbers and texts from which the states in `period` follow."""
     if series.stream:
-        return _select_columns(snapshot, series, _find_start(snapshot, period, [series.stream]), period.end_s)
+        return _select_columns(snapshot, series, find_start(snapshot, period, [series.stream]), period.end_s)
 
     # Where one table has expired, a state in the other would seem to last through the deleted ones.
-    start_s = _find_start(snapshot, period, [_MINUTES, READINGS_TEXT])
+    start_s = find_start(snapshot, period, [_MINUTES, READINGS_TEXT])
     detail = max(period.start_s, start_s), period.end_s
     valid_texts = f"FROM {READINGS_TEXT} WHERE value IS NOT NULL AND unset_clock IS NULL"
     texts = f"{valid_texts} AND {series.build_filter('ts', *detail)}"
@@ -98,7 +99,7 @@ def select_state_rows(snapshot: InternalSnapshot, series: Series, period: Period
             {earlier_texts} GROUP BY device, name"""
 
 
-def _find_start(snapshot: InternalSnapshot, period: Period, tables: Sequence[str]) -> float:
+def find_start(snapshot: InternalSnapshot, period: Period, tables: Sequence[str]) -> float:
     """Return the time of the earliest rows to read. Those that remain before a retention's cutoff have gaps."""
     cutoffs = [snapshot.progress.read_retention(table).cutoff / 1e6 for table in tables]
     return max(period.start_s - CONTEXT_S, *cutoffs)

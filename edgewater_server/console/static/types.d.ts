@@ -159,9 +159,19 @@ declare namespace Api {
     name?: string;
     site?: string;
     readings: (Buckets & { name: string })[];
+    states?: (StateHistory & { name: string })[];
     more: number;
     units?: Record<string, string>;
     note?: string;
+  }
+  interface SelectedReadings {
+    count: number;
+    count_with_reading: number;
+    count_new: number;
+    devices: { device: string; label: string }[];
+    readings: string[];
+    selectors: string[];
+    problem: string;
   }
   interface ColumnDetails {
     stream: string;

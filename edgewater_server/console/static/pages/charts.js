@@ -2,16 +2,21 @@
 
 import { get } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
-import { Button, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/controls.js";
-import { useRequest } from "../shared/hooks.js";
-import { getValueAt, lineFromBuckets, mergeBuckets, NO_BUCKETS } from "../shared/lines.js";
+import { DAY_S } from "../shared/calendar.js";
+import { addSelection, buildLine, LINES_MAX, summarizeLine } from "../shared/chart_lines.js";
+import { Button, Choice, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/controls.js";
+import { settle, useRequest } from "../shared/hooks.js";
+import { getValueAt, mergeBuckets, NO_BUCKETS } from "../shared/lines.js";
 import { copyText, showToast } from "../shared/messages.js";
-import { clamp, formatFixed, formatValue } from "../shared/numbers.js";
+import { clamp, countOf, formatFixed, formatValue } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { Plot, swatch } from "../shared/plot.js";
 import { html, useLayoutEffect, useMemo, useState } from "../shared/preact.js";
 import { describeRange, getShortfall, RangePicker, resolveNow, zoomTo } from "../shared/range_picker.js";
-import { explainChart, getRefreshInterval } from "../shared/reading_charts.js";
+import { describeStep, explainChart, getRefreshInterval } from "../shared/reading_charts.js";
+import { explainPeriods } from "../shared/reading_kinds.js";
+import { DownloadButton } from "../shared/readings_download.js";
+import { StateTimeline } from "../shared/state_timeline.js";
 import { listDeviceDelays, useOverview } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
@@ -19,16 +24,23 @@ import { zone } from "../shared/time.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 
+/** @import { Reading, Statistic, Values } from "../shared/chart_lines.js" */
 /** @import { Line } from "../shared/lines.js" */
 /** @import { Column } from "../shared/table.js" */
 /** @import { TimeRange } from "../shared/time_range.js" */
-/** @typedef {{ device: string, name: string }} Reading */
 /** @typedef {Reading & { text: string }} Offer */
-/** @typedef {Reading & { label: string, unit?: string, buckets: Api.Buckets, line: Line }} History */
+/** @typedef {Reading & { label: string, unit?: string } & Values} History */
+/** @typedef {History & { line: Line, total: ReturnType<typeof summarizeLine> }} Row */
 /** @typedef {Api.Grid & { histories: History[], note?: string }} Charts */
 
-const LINES_MAX = 12;
 const DEFAULT_RANGE = { last: 86400 };
+const INTERVALS_S = [60, 300, 900, 3600, DAY_S];
+/** @type {[Statistic, string][]} */
+const STATISTICS = [
+  ["mean", "Mean"],
+  ["min", "Lowest"],
+  ["max", "Highest"],
+];
 
 /** @param {Reading[]} readings */
 function chooseReadings(readings) {
@@ -39,6 +51,11 @@ function chooseReadings(readings) {
       ["r", name],
     ]),
   );
+}
+
+/** @param {Reading[]} readings */
+function encodeLines(readings) {
+  return JSON.stringify(readings.map(({ device, name }) => [device, name]));
 }
 
 /** @param {Reading} reading */
@@ -76,10 +93,12 @@ function labelDevice(device, { name, site }, answers) {
 /**
  * @param {Reading[]} readings
  * @param {TimeRange} range
+ * @param {number | undefined} interval In seconds. Without it, the width of the window decides.
  * @returns {Promise<Charts>}
  */
-async function loadCharts(readings, range) {
-  const common = Object.entries({ ...resolveNow(range), zone, named: 1, points: clamp(innerWidth, 100, 800) });
+async function loadCharts(readings, range, interval) {
+  const grid = interval ? { interval } : { points: clamp(innerWidth, 100, 800) };
+  const common = Object.entries({ ...resolveNow(range), zone, ...grid });
   const devices = [...new Set(readings.map(({ device }) => device))];
   /** @type {Api.Series[]} */
   const answers = await Promise.all(
@@ -90,14 +109,15 @@ async function loadCharts(readings, range) {
   );
   const { from, to, note } = answers[0];
   const step = Math.max(...answers.map((answer) => answer.step));
-  const histories = readings.map((reading, style) => {
+  const histories = readings.map((reading) => {
     const answer = answers[devices.indexOf(reading.device)];
     const own = answer.readings.find(({ name }) => name === reading.name) ?? NO_BUCKETS;
     // A device whose raw rows are incomplete has minutes where the others have seconds.
     const buckets = answer.step === step ? own : mergeBuckets(own, (at) => Math.floor(at / step) * step);
     const unit = new Map(Object.entries(answer.units ?? {})).get(reading.name);
     const label = labelDevice(reading.device, answer, answers);
-    return { ...reading, label, unit, buckets, line: lineFromBuckets(buckets, from, style) };
+    const states = answer.states?.find(({ name }) => name === reading.name);
+    return { ...reading, label, unit, buckets, states };
   });
   return { from, to, step, histories, note };
 }
@@ -105,10 +125,10 @@ async function loadCharts(readings, range) {
 /**
  * @param {number | null} cursorAt
  * @param {(reading: Reading) => void} onRemove
- * @returns {Column<History & { total: Api.Buckets }>[]}
+ * @returns {Column<Row>[]}
  */
 function buildColumns(cursorAt, onRemove) {
-  const describeLine = (/** @type {History} */ { device, label, name, line }) => html`
+  const describeLine = (/** @type {Row} */ { device, label, name, line }) => html`
     <span class="line">${swatch(line.style)}<span>${deviceLink(device, label)} ${soft(safeText(name))}</span></span>
   `;
   const removeButton = (/** @type {History} */ reading) => html`
@@ -116,7 +136,6 @@ function buildColumns(cursorAt, onRemove) {
       Remove
     <//>
   `;
-  const mean = (/** @type {Api.Buckets} */ { sum, count }) => (sum[0] == null ? null : sum[0] / count[0]);
   return [
     { heading: "Reading", slot: "top-left", cell: describeLine },
     {
@@ -128,42 +147,84 @@ function buildColumns(cursorAt, onRemove) {
       heading: "Mean",
       slot: "bottom-left",
       isNumber: true,
-      cell: ({ total, name }) => [onPhone("mean "), formatValue(mean(total), [], name)],
+      cell: (row) => !hasTimeline(row) && [onPhone("mean "), formatValue(row.total.mean, [], row.name)],
     },
-    { heading: "Lowest", isNumber: true, cell: ({ total, name }) => formatValue(total.min[0], [], name) },
-    { heading: "Highest", isNumber: true, cell: ({ total, name }) => formatValue(total.max[0], [], name) },
+    { heading: "Lowest", isNumber: true, cell: ({ total, name }) => formatValue(total.min, [], name) },
+    { heading: "Highest", isNumber: true, cell: ({ total, name }) => formatValue(total.max, [], name) },
     {
       heading: "Values",
       slot: "bottom-right",
       isNumber: true,
-      cell: ({ total }) => [formatFixed(total.count[0] ?? 0), onPhone(" values")],
+      cell: (row) => !hasTimeline(row) && [formatFixed(row.total.count), onPhone(" values")],
     },
     { heading: hiddenHeading("Remove"), slot: "top-right", isNumber: true, cell: removeButton },
   ];
 }
 
-/** @param {Charts} charts */
-function groupByName({ histories, from, to }) {
-  return [...new Set(histories.map(({ name }) => name))].map((name) => {
-    const members = histories.filter((history) => history.name === name);
+/**
+ * Texts have no place on an axis, so such states get a timeline each.
+ * @param {History} history
+ */
+function hasTimeline({ states }) {
+  return Boolean(states && !states.is_numeric && states.durations.length);
+}
+
+/**
+ * @param {Row[]} rows
+ * @param {Api.Grid} grid
+ */
+function groupByName(rows, { from, to }) {
+  return [...new Set(rows.map(({ name }) => name))].map((name) => {
+    const members = rows.filter((row) => row.name === name);
     const units = [...new Set(members.map(({ unit }) => unit).filter(Boolean))].join(", ");
-    return { name, units, data: { lines: members.map(({ line }) => line), from, to } };
+    const lines = members.filter((row) => !hasTimeline(row)).map(({ line }) => line);
+    return { name, units, data: { lines, from, to }, timelines: members.filter(hasTimeline) };
   });
 }
 
-/** @param {{ charts: Charts, onRemove: (reading: Reading) => void }} props */
-function ChartsAndTable({ charts, onRemove }) {
+/**
+ * @param {Charts} charts
+ * @param {Statistic} statistic
+ */
+function explainLines({ histories, step }, statistic) {
+  const states = histories.flatMap((history) => (history.states?.is_numeric ? [history.states] : []));
+  const sentences = [
+    explainChart(step, statistic),
+    states.length > 0 && "A state holds until its next value, and its mean is weighted by time.",
+    explainPeriods({ states }, false),
+    "Drag to zoom in, and press Escape to go back.",
+  ];
+  return sentences.filter(Boolean).join(" ");
+}
+
+/** @param {{ charts: Charts, statistic: Statistic, onRemove: (reading: Reading) => void }} props */
+function ChartsAndTable({ charts, statistic, onRemove }) {
   const [cursorAt, setCursorAt] = useState(/** @type {number | null} */ (null));
-  const groups = useMemo(() => groupByName(charts), [charts]);
   const rows = useMemo(
-    () => charts.histories.map((item) => ({ ...item, total: mergeBuckets(item.buckets, () => 0) })),
-    [charts],
+    () =>
+      charts.histories.map((history, style) => ({
+        ...history,
+        line: buildLine(history, statistic, charts.from, style),
+        total: summarizeLine(history),
+      })),
+    [charts, statistic],
   );
+  const groups = useMemo(() => groupByName(rows, charts), [rows]);
+  const drawTimeline = (/** @type {Row} */ { label, states }) => html`
+    <li>
+      <p class="soft small">${safeText(label)}</p>
+      <${StateTimeline} history=${states} grid=${charts} />
+    </li>
+  `;
   const plots = groups.map(
-    ({ name, units, data }) => html`
+    ({ name, units, data, timelines }) => html`
       <section key=${name}>
         <h2>${safeText(name)} ${soft(safeText(units))}</h2>
-        <${Plot} label="${name} over time" data=${data} onZoom=${zoomTo} onCursor=${setCursorAt} />
+        ${
+          data.lines.length > 0 &&
+          html`<${Plot} label="${name} over time" data=${data} onZoom=${zoomTo} onCursor=${setCursorAt} />`
+        }
+        ${timelines.length > 0 && html`<ul class="text-states rows">${timelines.map(drawTimeline)}</ul>`}
       </section>
     `,
   );
@@ -173,8 +234,83 @@ function ChartsAndTable({ charts, onRemove }) {
     <${Warnings} sentences=${overview ? listDeviceDelays(overview, shown) : []} />
     <${Warnings} sentences=${charts.note ? [charts.note] : []} />
     <div id="plots">${plots}</div>
-    <p class="soft small">${explainChart(charts.step)} Drag to zoom in, and press Escape to go back.</p>
+    <p class="soft small">${explainLines(charts, statistic)}</p>
     <${Table} label="Lines" columns=${buildColumns(cursorAt, onRemove)} rows=${rows} />
+  `;
+}
+
+/**
+ * The file has the range and the interval that are on the screen.
+ * @param {{ charts: Charts }} props
+ */
+function ChartDownload({ charts: { histories, from, to, step } }) {
+  const params = { lines: encodeLines(histories), interval: String(step) };
+  const label = `${countOf(histories.length, "line")}: the mean, lowest and highest value of every ${describeStep(step)}`;
+  return html`
+    <${DownloadButton} range=${{ from, to }} selection=${{}} label=${label} contents=${[{ name: "Chart", params }]} />
+  `;
+}
+
+/** @param {{ interval?: number, statistic: Statistic }} props */
+function LineOptions({ interval, statistic }) {
+  const chooseInterval = handleValue((value) => changeUrl(["interval"], value ? { interval: value } : {}));
+  const chooseStatistic = (/** @type {Statistic} */ show) => changeUrl(["show"], show === "mean" ? {} : { show });
+  return html`
+    <select id="interval" aria-label="Interval" value=${String(interval ?? "")} onChange=${chooseInterval}>
+      <option value="">Automatic interval</option>
+      ${INTERVALS_S.map((seconds) => html`<option value=${seconds}>${describeInterval(seconds)}</option>`)}
+    </select>
+    <${Choice} id="statistic" label="Value of each interval" options=${STATISTICS} chosen=${statistic} onChoose=${chooseStatistic} />
+  `;
+}
+
+/** @param {number} seconds */
+function describeInterval(seconds) {
+  return seconds === DAY_S ? "1 day" : describeStep(seconds);
+}
+
+/** @param {{ readings: Reading[] }} props */
+function SelectionForm({ readings }) {
+  const [typed, setTyped] = useState(/** @type {string | null} */ (null));
+  const [outcome, setOutcome] = useState({ notes: /** @type {string[]} */ ([]), lines: "" });
+  const lines = encodeLines(readings);
+  /** @type {(devices: string, name?: string) => Promise<Api.SelectedReadings>} */
+  const select = (devices, name = "") => get("selected-readings", { devices, name, lines });
+  const { data: offers } = useRequest(typed === null ? null : () => select(typed), [typed]);
+
+  const add = handleSubmit(async ({ devices, name }) => {
+    const { data, error } = await settle(select(devices, name.trim()));
+    if (!data?.count) {
+      setOutcome({ notes: [error?.message || data?.problem || "No selected device has readings."], lines });
+      return;
+    }
+    const result = addSelection(readings, data, name.trim());
+    chooseReadings(result.readings);
+    if (result.notes.length) {
+      showToast(result.notes[0]); // The new lines may push the notice off the screen.
+    }
+    setOutcome({ notes: [data.problem, ...result.notes].filter(Boolean), lines: encodeLines(result.readings) });
+  });
+  const listOptions = (/** @type {string[]} */ texts = []) => texts.map((text) => html`<option value=${text} />`);
+  return html`
+    <form class="bar" id="add-selection" onSubmit=${add} onFocusIn=${() => setTyped(typed ?? "")}>
+      <input
+        class="grow"
+        list="selectors"
+        name="devices"
+        size="44"
+        placeholder="Or several devices: all, plug-*, site=north"
+        aria-label="Devices to add"
+        autocomplete="off"
+        required
+        onInput=${handleValue(setTyped)}
+      />
+      <datalist id="selectors">${listOptions(offers?.selectors)}</datalist>
+      <input list="names" name="name" placeholder="Their reading" aria-label="Their reading" autocomplete="off" required />
+      <datalist id="names">${listOptions(offers?.readings)}</datalist>
+      <button>Add all</button>
+    </form>
+    <${Warnings} id="left-out" sentences=${outcome.lines === lines && outcome.notes.length ? [outcome.notes.join(" ")] : []} />
   `;
 }
 
@@ -236,12 +372,17 @@ function ChartsPage() {
     .getAll("d")
     .slice(0, LINES_MAX)
     .map((device, index) => ({ device, name: names[index] ?? "" }));
+  const surplus = params.getAll("d").length - readings.length;
+  const interval = INTERVALS_S.find((seconds) => String(seconds) === params.get("interval"));
+  const [statistic] = STATISTICS.find(([key]) => key === params.get("show")) ?? STATISTICS[0];
   const [typed, setTyped] = useState("");
   /** @type {() => Promise<Api.DeviceList>} */
   const loadDevices = () => get("devices", { q: typed.replace(/[:(),]/g, " "), rows: 12 });
   const list = useRequest(loadDevices, [typed]);
-  const load = readings.length ? () => loadCharts(readings, range) : null;
-  const charts = useRequest(load, [JSON.stringify([readings, range])], { refreshS: getRefreshInterval(range) });
+  const load = readings.length ? () => loadCharts(readings, range, interval) : null;
+  const charts = useRequest(load, [JSON.stringify([readings, range, interval])], {
+    refreshS: getRefreshInterval(range),
+  });
   useDefaultReadings(list.data?.devices);
 
   const offered = list.data?.devices.flatMap(listOffers) ?? [];
@@ -253,16 +394,22 @@ function ChartsPage() {
       : "No line yet. Add a reading below.";
   return html`
     <div class="top"><h1>Charts</h1><p class="soft" id="span">${describeRange(range)}</p></div>
+    <div class="bar"><${RangePicker} range=${range} /></div>
     <div class="bar">
-      <${RangePicker} range=${range} />
-      <${Button} class="end" onClick=${() => copyText(location.href)}>Copy link<//>
+      <${LineOptions} interval=${interval} statistic=${statistic} />
+      <div class="bar end">
+        ${load && charts.data && html`<${ChartDownload} charts=${charts.data} />`}
+        <${Button} onClick=${() => copyText(location.href)}>Copy link<//>
+      </div>
     </div>
     <section id="lines">
+      <${Warnings} sentences=${surplus ? [`A chart has at most ${LINES_MAX} lines. Left out: the link’s last ${countOf(surplus, "line")}.`] : []} />
       ${load && html`<${ErrorNotice} error=${charts.error} reload=${charts.reload} />`}
-      ${load && charts.data && html`<${ChartsAndTable} charts=${charts.data} onRemove=${remove} />`}
+      ${load && charts.data && html`<${ChartsAndTable} charts=${charts.data} statistic=${statistic} onRemove=${remove} />`}
       ${!load && list.data && html`<p class="soft">${hint}</p>`}
       <${ErrorNotice} error=${list.error} reload=${list.reload} />
       <${AddForm} readings=${readings} offered=${offered} onType=${setTyped} />
+      <${SelectionForm} readings=${readings} />
     </section>
   `;
 }

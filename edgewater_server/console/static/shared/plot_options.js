@@ -198,7 +198,10 @@ function getValueRange({ lines, limits = [], includesLimits, isBars }, dataMin, 
     return [null, null];
   }
   const values = [dataMin, dataMax, ...(includesLimits ? limits : []), ...(isBars ? [0] : [])];
-  values.push(...lines.flatMap(listExtremes));
+  // All lines together can have more values than a call has room for arguments.
+  for (const extremes of lines.map(listExtremes).filter((list) => list.length)) {
+    values.push(Math.min(...extremes), Math.max(...extremes));
+  }
   return uPlot.rangeNum(Math.min(...values), Math.max(...values), 0.1, true);
 }
 

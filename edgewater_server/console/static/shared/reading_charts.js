@@ -19,13 +19,17 @@ export function getRefreshInterval(range) {
 /**
  * Explain a chart whose buckets are `step` seconds long.
  * @param {number} step
+ * @param {import("./chart_lines.js").Statistic} statistic
  */
-export function explainChart(step) {
+export function explainChart(step, statistic = "mean") {
+  if (statistic !== "mean") {
+    return `Each point is the ${statistic === "min" ? "lowest" : "highest"} value of ${describeStep(step)}.`;
+  }
   return `Each point is ${describeStep(step)}: the line is the mean, and the band goes from lowest to highest.`;
 }
 
 /** @param {number} step */
-function describeStep(step) {
+export function describeStep(step) {
   if (step >= DAY_S) {
     return `${countOf(step / DAY_S, "day")} (${zone})`;
   }

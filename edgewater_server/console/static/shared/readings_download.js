@@ -54,7 +54,7 @@ function DownloadDialog({ range, selection, label, contents, onClose }) {
   return html`
     <${Dialog} id="downloading" class="sheet" aria-label="Download" onClose=${onClose}>
       <div class="fields">
-        <h2>${contents.length > 1 ? "Download" : "Download readings"}</h2>
+        <h2>${contents.length > 1 || content !== READINGS ? "Download" : "Download readings"}</h2>
         <p>${safeText(label)}<br /><span class="soft">${describeRange(range)}</span></p>
         ${contents.length > 1 && contentChoice}
         <${ErrorNotice} error=${error} />

@@ -16,7 +16,7 @@ from edgewater_server.alarms.controls import requests
 from edgewater_server.console.access import middleware
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.devices import device_history
+from edgewater_server.console.devices import chart_lines
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console_users import ConsoleUsers, set_password
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
@@ -164,7 +164,7 @@ def test_off_does_not_wait_behind_a_customers_queries(page, monkeypatch):
         release.wait(2 * DEADLINE_S)
         return {}
 
-    monkeypatch.setattr(device_history, "query_series", query_slowly)
+    monkeypatch.setattr(chart_lines, "query_series", query_slowly)
     sign_in(page, "oak")
     with ThreadPoolExecutor(middleware.RUNNING_MAX + 1) as threads:
         try:

@@ -190,7 +190,9 @@ function History({ device, range, series, alarms }) {
     (item) => typeof item.value === "number" || (item.value === null && hasBuckets(item)),
   );
   const texts = measurements.filter((item) => !numbers.includes(item));
-  const lines = numbers.slice(0, LINKED_LINES_MAX).flatMap(({ name }) => [
+  const states = device.values.filter(({ name }) => device.register?.[`${name}.kind`] === "state");
+  const linked = new Set([...numbers, ...states].map(({ name }) => name));
+  const lines = [...linked].slice(0, LINKED_LINES_MAX).flatMap((name) => [
     ["d", device.device],
     ["r", name],
   ]);
@@ -201,7 +203,7 @@ function History({ device, range, series, alarms }) {
   );
   const note = html`
     <p class="soft small">
-      ${explainChart(series.step)} Limits are dashed, and alarms are shaded. Drag to zoom in.${" "}
+      ${charts.length > 0 && explainChart(series.step)} Limits are dashed, and alarms are shaded. Drag to zoom in.${" "}
       ${numbers.length > CHARTS_MAX && `${countOf(numbers.length - CHARTS_MAX, "more reading")} not shown. `}
       <a id="open" href=${buildUrl("charts.html", [...lines, ...Object.entries(range)])}>Open in charts</a>
     </p>
@@ -211,7 +213,7 @@ function History({ device, range, series, alarms }) {
     ${hasKinds && html`<${CountersAndStates} device=${device} range=${range} alarms=${alarms} />`}
     ${charts}
     <${StreamColumns} device=${device} range=${range} alarms=${alarms} />
-    ${charts.length > 0 && note}
+    ${linked.size > 0 && note}
     ${alarms.length > 0 && html`<${Table} label="Alarms" columns=${ALARM_COLUMNS} rows=${alarms} />`}
     ${texts.length > 0 && html`<${Table} label="Texts" columns=${TEXT_COLUMNS} rows=${texts} />`}
   `;

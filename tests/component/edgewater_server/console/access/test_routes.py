@@ -47,6 +47,8 @@ SEARCHES = ["", "q=zebra", "q=pump&times", "state=silent", "rows=1&sort=site", "
 BY_ID = ["id=oak-1", "id=zebra-1", "id=oak-1~zebra", "id=*", ""]
 BY_DEVICE = ["device=oak-1", "device=zebra-1", "device=", ""]
 SELECTIONS = ["", "device=zebra-1", "device=zebra-2", "site=zebra-site", "devices=oak-1,zebra-1", "devices=x=y"]
+SELECTORS = ["devices=all", "devices=zebra-1", "devices=site=zebra-site", "devices=label.kind=pump", "devices=x=y"]
+CHART_FILES = [f'lines=[["{device}","level"]]' for device in ("oak-1", "zebra-1")]
 STREAMS = ["stream=vibration", "stream=zebra_stream", "stream=ranking", "stream=edgewater_alarms"]
 RESULTS = ["id=Results", "id=Results&device=zebra-1"]
 RESULT_FILES = ["dashboard=Zebra", *(f"dashboard=Results&panel={index}" for index in (0, 1, 4, 6))]
@@ -59,17 +61,18 @@ QUERIES = {
     "/api/values": SEARCHES,
     "/api/device": BY_ID,
     "/api/newest": BY_ID,
-    "/api/series": BY_DEVICE,
+    "/api/series": [*BY_DEVICE, "device=oak-1&name=level", "device=zebra-1&name=level"],
+    "/api/selected-readings": [f"name=level&{selection}" for selection in SELECTORS],
     "/api/columns": BY_DEVICE,
     "/api/kinds": BY_DEVICE,
     "/api/alarms": BY_DEVICE,
     "/api/controls": BY_DEVICE,
     "/api/current-values": [""],
-    "/api/selection": ["devices=all", "devices=zebra-1", "devices=label.kind=pump", "devices=x=y"],
+    "/api/selection": SELECTORS,
     "/api/dashboards": [""],
     "/api/dashboard": ["id=Mixed", "id=Results", "id=Zebra", ""],
     "/api/dashboard-data": [*(f"id=Plain&{selection}" for selection in SELECTIONS), "id=Mixed", "id=Zebra", *RESULTS],
-    "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx", *RESULT_FILES],
+    "/api/download": [*SELECTIONS, *STREAMS, "format=xlsx", *RESULT_FILES, *CHART_FILES],
 }
 """The queries to send to each route that limited viewers may use. The first must succeed."""
 CONTROL_PATH = "/api/do/control"
@@ -250,6 +253,8 @@ def test_answers_reveal_nothing_of_another_customer(server: Server, server_witho
         ("/api/device", "id={}-1", "Freezer"),
         ("/api/newest", "id={}-1", "picture"),
         ("/api/series", "device={}-1", "level"),
+        ("/api/selected-readings", "devices=all&name=level", "Freezer"),
+        ("/api/download", 'lines=[["{}-1","level"]]', "Freezer"),
         ("/api/columns", "device={}-1", "2.5"),
         ("/api/kinds", "device={}-1", "energy"),
         ("/api/alarms", "", "Site oak: silent"),
@@ -273,7 +278,7 @@ def test_each_customer_gets_their_own_data(server: Server, path: str, query: str
     ("function", "path", "query"),
     [
         ("access.visible_devices.VisibleDevices.select", "/api/devices", ""),
-        ("devices.device_history.query_series", "/api/series", "device=oak-1"),
+        ("devices.chart_lines.query_series", "/api/series", "device=oak-1"),
         ("dashboards.panels._PanelReader._read_values", "/api/dashboard-data", "id=Plain&rows=7"),
         ("dashboards.panels._PanelReader.read", "/api/dashboard-data", "id=Plain&rows=8&panels=0"),
     ],
