@@ -1,4 +1,4 @@
-"""Measure a dashboard with the bars and the totals of twelve meters, beside an earlier release.
+"""Measure a dashboard with the bars and the totals of twelve meters, beside an earlier release, and a state's chart.
 
     python benchmarks/counter_panels.py [--release f47f83a9] [--python PATH] [--folder KEPT] [--only NAME...]
     python benchmarks/counter_panels.py --quick
@@ -8,7 +8,10 @@ that has loaded its libraries. The figures are the console's CPU time for the ra
 measured with and without `restarts`. Use `--python` for an installation without pandas, which pyarrow would load.
 The consoles' time limit is lifted, because f47f83a9 exceeds it on a busy machine.
 
-`--folder` keeps the lakes, and uses them again. The exit status is 1 if a total is not what the meter has used.
+`state` is the page Charts with a plug's power, of which there is a reading a minute. It is measured with `kind=state`,
+beside a dashboard's chart of the same in the earlier release.
+
+`--folder` keeps the lakes, and uses them again. The exit status is 1 if a total or a mean is not the true one.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -72,6 +76,15 @@ METERS: dict[str, tuple[Callable[[int, Times], Times], str]] = {
     "daily": (compute_since_midnight, "daily"),
 }
 """The values of each kind of meter, and its `restarts`."""
+KINDS = [*METERS, "state"]
+
+
+def compute_watts(at_s: Times) -> Times:
+    """Return the power of a heater that is on for a part of each hour. No two readings in a row are equal."""
+    return np.round(np.where(at_s % 3600 < 600, 2000, 20) + 10 * np.sin(at_s), 2)
+
+
+PLUG = Sensor("plug", "power", 60, compute_watts)
 
 
 def prepare_project(project: Project, kind: str, meters: int, days: int) -> None:
@@ -82,13 +95,16 @@ def prepare_project(project: Project, kind: str, meters: int, days: int) -> None
 
     (project.folder / "dashboards").mkdir(parents=True)
     (project.folder / "edgewater.toml").write_text('[project]\ntimezone = "Europe/Berlin"\n')
-    dashboard = {"version": 4, "name": "Meters", "panels": PANELS}
+    panels = [{"kind": "chart", "readings": ["power"]}] if kind == "state" else PANELS
+    dashboard = {"version": 4, "name": "Meters", "panels": panels}
     (project.folder / "dashboards" / "meters.json").write_text(json.dumps(dashboard))
 
-    compute, _ = METERS[kind]
-    sensors = [Sensor(f"meter-{number:02}", "energy", 60, partial(compute, number)) for number in range(meters)]
+    sensors = [PLUG]
+    if kind in METERS:
+        compute, _ = METERS[kind]
+        sensors = [Sensor(f"meter-{number:02}", "energy", 60, partial(compute, number)) for number in range(meters)]
     History(sensors, days, end_s=END_S + 3600).write(project.data / "lake")
-    project.run("devices", "set", "*", "energy.kind=counter")
+    project.run("devices", "set", "*", "energy.kind=counter", "power.kind=state")
     project.run("dashboards", "import")
     project.run("lake", "maintain", "--once")
     marker.touch()
@@ -161,12 +177,50 @@ def compare(project: Project, release: Project, kind: str, meters: int, ranges: 
         print(row(kind, days, *cpu_s, cost.peak_mb, guessed.peak_mb, earlier.peak_mb), flush=True)
 
 
+def query_charts_page(port: int, start_s: int, end_s: int) -> Any:
+    return request(port, f"/api/series?device=plug&name=power&from={start_s}&to={end_s}")
+
+
+def query_chart_panel(port: int, start_s: int, end_s: int) -> Any:
+    route = f"/api/dashboard-data?id={find_dashboard(port, 'Meters')}&from={start_s}&to={end_s}"
+    while "pending" in (panel := request(port, route)["panels"][0]):
+        pass  # Each request waits for the panel for some time.
+    return panel
+
+
+def measure_state(project: Project, query_chart: Callable[[int, int, int], Any], days: int) -> Usage:
+    """Return what the plug's chart of the last `days` costs a new console, and check its mean."""
+    start_s = END_S - days * DAY_S
+    with run_console(project) as (pid, port):
+        query_chart(port, 1_000_000_000, 1_000_003_600)
+        before = usage(pid)
+        (history,) = query_chart(port, start_s, END_S)["states"]
+        after = usage(pid)
+
+    mean = sum(step["mean"] * (step["to"] - step["from"]) for step in history["steps"]) / (END_S - start_s)
+    rows = PLUG.build_rows((start_s - 60, END_S))
+    times_s = np.maximum(rows["ts"].cast("int64").to_numpy() / 1e6, start_s)
+    true_mean = np.average(rows["value"].to_numpy(), weights=np.diff(times_s, append=END_S))
+    if abs(mean - true_mean) > 1e-6 * true_mean:
+        sys.exit(f"the plug's mean of {days} days is {true_mean}, but {project.source} shows {mean}")
+    return Usage(after.cpu_s - before.cpu_s, after.peak_mb)
+
+
+def compare_state(project: Project, release: Project, ranges: list[int]) -> None:
+    """Print a row for each range of days. The columns for undeclared meters stay empty."""
+    for days in ranges:
+        cost = measure_state(project, query_charts_page, days)
+        earlier = measure_state(release, query_chart_panel, days)
+        cpu_s = cost.cpu_s, "", earlier.cpu_s, cost.cpu_s / earlier.cpu_s
+        print(row("a state's chart", days, *cpu_s, cost.peak_mb, "", earlier.peak_mb), flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--release", default="f47f83a9", help="the commit with which this code is compared")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the consoles")
     parser.add_argument("--folder", type=Path, help="keep the lakes here, and use those that are there")
-    parser.add_argument("--only", nargs="+", choices=METERS, default=list(METERS), help="the kinds of meters")
+    parser.add_argument("--only", nargs="+", choices=KINDS, default=KINDS, help="the kinds of meters, or the state")
     parser.add_argument("--days", type=int, nargs="+", default=[1, 30, 365], help="the ranges, of up to 365 days")
     parser.add_argument("--quick", action="store_true", help="two meters for a few days, to see that it works")
     arguments = parser.parse_args()
@@ -181,7 +235,10 @@ def main() -> None:
             project = Project(folder, arguments.python, ROOT)
             release = Project(folder, arguments.python, unpacked_release(arguments.release))
             prepare_project(project, kind, meters, history_days)
-            compare(project, release, kind, meters, ranges)
+            if kind == "state":
+                compare_state(project, release, ranges)
+            else:
+                compare(project, release, kind, meters, ranges)
     print("each total is what its meter has used")
 
 
