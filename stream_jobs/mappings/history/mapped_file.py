@@ -32,7 +32,7 @@ from edgewater.system.zone_offsets import describe_skipped_time
 from edgewater.text.plurals import count_of
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.decoding.line_decoder import UNTIMED
-from stream_jobs.mappings.decoding.spellings import describe_lost_ids
+from stream_jobs.mappings.decoding.spellings import TextFields, describe_lost_ids
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.settings import MappingSettings
@@ -117,6 +117,8 @@ class MappedFile:
         self._decoder = MessageDecoder(self._mapping, self._payload_bytes_max)
         self._unmapped = 0
         self._first_unmapped = 0
+        texts = None if self._has_mapping else self._mapping.rules[0].texts
+        self._unused_texts = {entry: TextFields([entry]) for entry in texts.entries} if texts else {}
 
     def plan(self, options: FileOptions) -> Plan | Question:
         """Return how the file is read, or a question about its timestamps. Raise StopError if it cannot be read."""
@@ -277,8 +279,17 @@ class MappedFile:
                 builder.add(device, time_us, name, number)
             for name, text in item.texts.items():
                 builder.add(device, time_us, name, text)
+                if self._unused_texts:
+                    self._mark_used_texts(name)
             if item.left_out:
                 builder.reject(message.line, message.text, f"a value is left out: {item.left_out[0]}")
+
+    def _mark_used_texts(self, name: str) -> None:
+        """Forget the values of `--texts` that name this reading, or the field with which its name ends."""
+        endings = [name[dot.end() :] for dot in re.finditer(r"\.", name)]
+        for entry, fields in [*self._unused_texts.items()]:
+            if fields.covers(name, endings):
+                del self._unused_texts[entry]
 
     def _decode(self, message: Message, builder: BatchBuilder) -> list[DecodedItem]:
         """Return the message's items, or raise DecodeError. Single bad lines of a message go to `builder`."""
@@ -317,6 +328,7 @@ class MappedFile:
             notes.append(describe_lost_ids(self._decoder.lost_spellings))
         if self._times.is_doubtful:
             notes.append("a series steps back several times in autumn's repeated hour, so its times may be an hour off")
+        notes += [f"--texts: none of the lines read has a field {quote_value(entry)}" for entry in self._unused_texts]
         if self._unmapped:
             count = count_of(self._unmapped, "message")
             notes.append(f"nothing is mapped in {count}; the first is at line {self._first_unmapped}")

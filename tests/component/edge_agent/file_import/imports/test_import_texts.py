@@ -53,7 +53,9 @@ def test_column_keeps_its_spelling_in_each_format(harness, tmp_path, suffix):
 def test_field_of_line_protocol_keeps_its_spelling(harness, tmp_path):
     path = tmp_path / "gate.lp"
     path.write_text('gate card="0417",load=1.5 1780300800\ngate card=7i,load=2.5 1780300860\n')
-    harness.run_import(path, source=open_line_protocol(path, "", ("card",)), texts=("card",))
+    source = open_line_protocol(path, "", ("card", "crad"))
+    harness.run_import(path, source=source, texts=("card", "crad"))
+    assert source.list_notes() == ["--texts: none of the lines read has a field 'crad'"]
     assert list_values(harness, "gate.card") == ["0417", "7"]
     assert list_values(harness, "gate.load") == [1.5, 2.5]
 
