@@ -78,7 +78,7 @@ def test_customer_on_a_phone_chooses_and_downloads_the_lines_of_their_own_device
     browser.until("$('#selectors option') !== null")
     assert [word for word in ("elmwood", "plug-04") if word in browser.value("document.body.innerHTML")] == []
 
-    select_option(browser, "#interval", "1 day")
+    select_option(browser, "#interval", "Interval: 1 day")
     for button, text, is_drawn in (("Highest", "highest", "> 2000"), ("Lowest", "lowest", "<= 100")):
         choose(browser, "#statistic", button)
         wait_for_text(browser, "#lines", f"Each point is the {text} value of 1 day")

@@ -257,8 +257,8 @@ function LineOptions({ interval, statistic }) {
   const chooseStatistic = (/** @type {Statistic} */ show) => changeUrl(["show"], show === "mean" ? {} : { show });
   return html`
     <select id="interval" aria-label="Interval" value=${String(interval ?? "")} onChange=${chooseInterval}>
-      <option value="">Automatic interval</option>
-      ${INTERVALS_S.map((seconds) => html`<option value=${seconds}>${describeInterval(seconds)}</option>`)}
+      <option value="">Interval: automatic</option>
+      ${INTERVALS_S.map((seconds) => html`<option value=${seconds}>Interval: ${describeInterval(seconds)}</option>`)}
     </select>
     <${Choice} id="statistic" label="Value of each interval" options=${STATISTICS} chosen=${statistic} onChoose=${chooseStatistic} />
   `;
