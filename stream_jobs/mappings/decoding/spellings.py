@@ -64,7 +64,7 @@ def looks_like_id(text: str) -> bool:
 
 def format_number(number: float) -> str:
     """Return the shortest text of a number or boolean. A float of the size of a long id gets no exponent."""
-    if isinstance(number, float) and 1e16 <= abs(number) < 1e40:
+    if type(number) is float and 1e16 <= abs(number) < 1e40:
         return format(Decimal(repr(number)), "f")
     return json.dumps(number).removesuffix(".0")
 
