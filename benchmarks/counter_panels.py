@@ -1,4 +1,4 @@
-"""Measure a dashboard with the bars and the totals of twelve meters, beside an earlier release, and a state's chart.
+"""Measure the bars and the totals of twelve meters, beside an earlier release; a state's chart and a map.
 
     python benchmarks/counter_panels.py [--release f47f83a9] [--python PATH] [--folder KEPT] [--only NAME...]
     python benchmarks/counter_panels.py --quick
@@ -11,7 +11,9 @@ The consoles' time limit is lifted, because f47f83a9 exceeds it on a busy machin
 `state` is the page Charts with a plug's power, of which there is a reading a minute. It is measured with `kind=state`,
 beside a dashboard's chart of the same in the earlier release.
 
-`--folder` keeps the lakes, and uses them again. The exit status is 1 if a total or a mean is not the true one.
+`map` has a million fixes of one vehicle. It is compared with DuckDB, which only reads and sorts the same readings.
+
+`--folder` keeps the lakes, and uses them again. The exit status is 1 if a total, a mean or a fix is not the true one.
 """
 
 from __future__ import annotations
@@ -24,12 +26,14 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -215,12 +219,61 @@ def compare_state(project: Project, release: Project, ranges: list[int]) -> None
         print(row("a state's chart", days, *cpu_s, cost.peak_mb, "", earlier.peak_mb), flush=True)
 
 
+def compute_latitude(at_s: Times) -> Times:
+    return np.round(48 + np.sin(at_s // 1 / 5000), 6)
+
+
+def compute_longitude(at_s: Times) -> Times:
+    return np.round(11 + np.cos(at_s // 1 / 7000), 6)
+
+
+def measure_map(project: Project, fixes: int) -> None:
+    """Print what a map of a vehicle with a fix each second costs a new console, and check its track."""
+    marker = project.folder / "prepared"
+    if not marker.exists():
+        (project.folder / "dashboards").mkdir(parents=True)
+        dashboard = {"version": 9, "name": "Map", "panels": [{"kind": "map"}]}
+        (project.folder / "dashboards" / "map.json").write_text(json.dumps(dashboard))
+        sensors = [Sensor("van", "latitude", 1, compute_latitude), Sensor("van", "longitude", 1, compute_longitude)]
+        History(sensors, fixes // DAY_S + 1, end_s=END_S).write(project.data / "lake")
+        project.run("dashboards", "import")
+        marker.touch()
+
+    with run_console(project) as (pid, port):
+        route = f"/api/dashboard-data?id={find_dashboard(port, 'Map')}"
+        request(port, f"{route}&device=none")  # With the van, this would cache its latest fix.
+        before = usage(pid)
+        (panel,) = request(port, f"{route}&from={END_S - fixes}&to={END_S}")["panels"]
+        after = usage(pid)
+
+    if not panel.get("tracks"):
+        sys.exit(f"the map has no track: {panel}")
+    latitudes, longitudes, at_s = np.concatenate(panel["tracks"][0]["parts"]).T
+    if (latitudes != compute_latitude(at_s)).any() or (longitudes != compute_longitude(at_s)).any():
+        sys.exit("a point of the track is not a fix")
+
+    files = [
+        str(path) for path in (project.data / "lake").rglob("readings/**/*.parquet") if "_delta_log" not in path.parts
+    ]
+    sql = "SELECT ts, name, value FROM read_parquet(?) WHERE ts >= to_timestamp(?) ORDER BY ts"
+    with duckdb.connect() as connection:
+        started_s = time.process_time()
+        connection.sql(sql, params=[files, END_S - fixes]).to_arrow_table()
+        plain_s = time.process_time() - started_s
+
+    cpu_s = after.cpu_s - before.cpu_s
+    columns = "fixes on a map", "points", "CPU s", "DuckDB", "ratio", "MB"
+    print(f"{row(*columns)}\n{row(*['---'] * len(columns))}")
+    print(row(fixes, len(at_s), cpu_s, plain_s, cpu_s / plain_s, after.peak_mb), end="\n\n", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--release", default="f47f83a9", help="the commit with which this code is compared")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the consoles")
     parser.add_argument("--folder", type=Path, help="keep the lakes here, and use those that are there")
-    parser.add_argument("--only", nargs="+", choices=KINDS, default=KINDS, help="the kinds of meters, or the state")
+    cases = [*KINDS, "map"]
+    parser.add_argument("--only", nargs="+", choices=cases, default=cases, help="kinds of meters, the state or the map")
     parser.add_argument("--days", type=int, nargs="+", default=[1, 30, 365], help="the ranges, of up to 365 days")
     parser.add_argument("--quick", action="store_true", help="two meters for a few days, to see that it works")
     arguments = parser.parse_args()
@@ -228,10 +281,18 @@ def main() -> None:
 
     cpu_columns = "CPU s, declared", "undeclared", arguments.release, "ratio, declared"
     columns = "meters", "days", *cpu_columns, "MB, declared", "undeclared", arguments.release
-    print(f"{row(*columns)}\n{row(*['---'] * len(columns))}")
     with tempfile.TemporaryDirectory(prefix="edgewater-bench-") as temporary:
-        for kind in arguments.only:
-            folder = (arguments.folder or Path(temporary)).resolve() / f"{kind}-{history_days}-days"
+        parent = (arguments.folder or Path(temporary)).resolve()
+        if "map" in arguments.only:
+            fixes = 6000 if arguments.quick else 1_000_000
+            measure_map(Project(parent / f"map-{fixes}", arguments.python, ROOT), fixes)
+
+        kinds = [kind for kind in arguments.only if kind != "map"]
+        if not kinds:
+            return
+        print(f"{row(*columns)}\n{row(*['---'] * len(columns))}")
+        for kind in kinds:
+            folder = parent / f"{kind}-{history_days}-days"
             project = Project(folder, arguments.python, ROOT)
             release = Project(folder, arguments.python, unpacked_release(arguments.release))
             prepare_project(project, kind, meters, history_days)

@@ -31,6 +31,13 @@ class ConsoleSettings:
     admin_password_file: str = setting(
         "", help="file with a password for the user admin, who is created at a start if there has never been a user"
     )
+    map_tiles: str = setting(
+        "",
+        secret=True,
+        help="address from which browsers load the background of maps, such as "
+        "https://tiles.example.com/{z}/{x}/{y}.png; without it, they contact no other server",
+    )
+    map_attribution: str = setting("", help="plain text on each map that credits the authors of the tiles")
     postgres_port: int = setting(
         0,
         minimum=0,

@@ -61,7 +61,7 @@ from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
 from edgewater.protocol.fixed_phrases import is_pause
 from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
-from edgewater_server.console.access.security_middleware import SecurityMiddleware
+from edgewater_server.console.access.security_middleware import SecurityMiddleware, allow_images_from
 from edgewater_server.console.dashboards.errors import UnknownDashboardError
 from edgewater_server.console.devices.device_list import DeviceListCache
 from edgewater_server.console.imports.import_api import ImportManager
@@ -81,6 +81,7 @@ from .controls_api import ControlsApi, ControlsUser
 from .dashboards.routes import DashboardHandler, DashboardRequest, list_dashboard_routes
 from .deployments_api import change_rollout, fetch_deployment, fetch_deployments, fetch_device_status
 from .devices.routes import DeviceHandler, DeviceRequest, DeviceRoutes, UnknownDeviceError
+from .map_tiles import MapTiles
 from .pages import ASSETS_PREFIX, PAGES, ConsolePages
 from .query_params import get_number_param
 
@@ -104,9 +105,10 @@ class ConsoleApp:
     and queries UTC.
     """
 
-    def __init__(self, watch: StatusPoller, timezone: str | None = None) -> None:
+    def __init__(self, watch: StatusPoller, timezone: str | None = None, map_tiles: MapTiles | None = None) -> None:
         self.ending = asyncio.Event()
         self.timezone = timezone
+        self.map_tiles = map_tiles
         self._poller = watch
         self._pages = ConsolePages()
         self._devices = DeviceListCache(watch.directory)
@@ -199,7 +201,8 @@ class ConsoleApp:
             return "UTC"
 
     async def _get_page(self, name: str, _: Request) -> Response:
-        return HTMLResponse(self._pages.build_page(name))
+        headers = allow_images_from(self.map_tiles.origin) if self.map_tiles and name == "dashboard" else None
+        return HTMLResponse(self._pages.build_page(name), headers=headers)
 
     async def _get_asset(self, request: Request) -> Response:
         file = self._pages.find_file(request.path_params["address"])
@@ -210,6 +213,8 @@ class ConsoleApp:
 
     async def _get_page_settings(self, request: Request) -> Response:
         settings: dict[str, object] = {"timezone": self.timezone}
+        if self.map_tiles:
+            settings["map_tiles"] = {"url": self.map_tiles.url, "attribution": self.map_tiles.attribution}
         if request.scope["limit"] is not None:
             settings.update(limited=True, pages=LIMITED_PAGES)
         script = f"globalThis.consoleSettings = {json.dumps(settings)};\n"

@@ -38,6 +38,7 @@ from lake.query.confined.landlock import explain_missing_landlock
 from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
+from .map_tiles import parse_map_tiles
 
 __all__ = ["run_console"]
 
@@ -87,7 +88,7 @@ async def _serve(
     timezone: str | None,
 ) -> int:
     poller = StatusPoller(directory)
-    console = ConsoleApp(poller, timezone)
+    console = ConsoleApp(poller, timezone, parse_map_tiles(settings))
     public_names = [] if proxy.url is None else [proxy.url.hostname]
     console.app.names = tuple(dict.fromkeys([*LOOPBACK_NAMES, client_host(host), *public_names]))
     port = listener.getsockname()[1]

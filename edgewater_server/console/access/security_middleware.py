@@ -14,7 +14,7 @@ from edgewater_server.console.asgi_types import App, Message, Receive, Send
 
 from .auth import Authenticator
 
-__all__ = ["HEADERS", "LOOPBACK_NAMES", "SecurityMiddleware", "check_request_origin"]
+__all__ = ["HEADERS", "LOOPBACK_NAMES", "SecurityMiddleware", "allow_images_from", "check_request_origin"]
 
 HEADERS = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -28,6 +28,12 @@ HEADERS = {
 LOOPBACK_NAMES = ("127.0.0.1", "localhost", "::1")
 _DATA_PATH_PREFIXES = ("/api/", "/grafana/")
 _TRUSTED_FETCH_SITES = {"", "none", "same-origin"}
+
+
+def allow_images_from(origin: str) -> dict[str, str]:
+    """Return the header of a page that shows tiles. Leaflet cancels a tile by giving it a `data:` address."""
+    policy = HEADERS["content-security-policy"].replace("img-src 'self'", f"img-src 'self' data: {origin}")
+    return {"content-security-policy": policy}
 
 
 def check_request_origin(

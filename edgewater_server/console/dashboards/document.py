@@ -25,6 +25,7 @@ __all__ = [
     "ControlsPanel",
     "Dashboard",
     "GaugePanel",
+    "MapPanel",
     "Panel",
     "SqlPanel",
     "StatePanel",
@@ -127,6 +128,18 @@ class ControlsPanel(_Panel, frozen=True, tag="controls"):
     controls: Annotated[tuple[_Reading, ...], Meta(max_length=CONTROLS_MAX)] = ()
 
 
+class MapPanel(_Panel, frozen=True, tag="map"):
+    """The positions of the selected devices, from two readings or else from the registry, and their tracks."""
+
+    latitude: _Reading = "latitude"
+    longitude: _Reading = "longitude"
+    tracks: bool = True
+
+    def __post_init__(self) -> None:
+        if self.latitude == self.longitude:
+            raise ValueError("a map's latitude and longitude must be two readings")
+
+
 class TablePanel(_Panel, frozen=True, tag="table"):
     """The newest rows of a job. The columns are named, so that one that the job gets later reaches no customer."""
 
@@ -136,7 +149,16 @@ class TablePanel(_Panel, frozen=True, tag="table"):
 
 
 Panel = (
-    ChartPanel | ValuePanel | GaugePanel | StatePanel | TotalPanel | SqlPanel | AlarmsPanel | ControlsPanel | TablePanel
+    ChartPanel
+    | ValuePanel
+    | GaugePanel
+    | StatePanel
+    | TotalPanel
+    | SqlPanel
+    | AlarmsPanel
+    | ControlsPanel
+    | MapPanel
+    | TablePanel
 )
 
 
@@ -238,7 +260,7 @@ def _normalize_panel(index: int, panel: Panel) -> Panel:
 
 
 def _get_version(dashboard: Dashboard) -> int:
-    if any(isinstance(panel, TablePanel) for panel in dashboard.panels):
+    if any(isinstance(panel, MapPanel | TablePanel) for panel in dashboard.panels):
         return 9
     if any(isinstance(panel, ControlsPanel) for panel in dashboard.panels):
         return 8

@@ -136,6 +136,10 @@ class Fleet:
     def is_retired(self, device: str) -> bool:
         return is_retired(self._get_values(device))
 
+    def get_position(self, device: str) -> str:
+        """Return the registry's `position`, which is free text."""
+        return self._get_values(device).get("position", "")
+
     def get_unit(self, device: str, name: str, stream: str = "") -> str:
         return get_reading_setting(self._get_values(device), stream, name, "unit")
 

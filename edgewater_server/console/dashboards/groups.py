@@ -14,13 +14,15 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 
-from .document import ChartPanel, Panel, StatePanel, TotalPanel, runs_user_sql
+from .document import ChartPanel, MapPanel, Panel, StatePanel, TotalPanel, runs_user_sql
 from .errors import describe_panel_error
 from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
 __all__ = ["answer_in_groups", "find_chart_of"]
 
 WAIT_S = 0.5
+TRACK_POINTS_PER_S = 500
+"""A map is refreshed at no higher rate, which is about 20 kB a second."""
 _GROUP_KEYS = ("from", "to", "step", "at", "refresh_s")
 
 Answer = dict[str, Any]
@@ -73,6 +75,8 @@ def _group_panels(panels: tuple[Panel, ...], counters_and_states: set[str]) -> d
                 groups["history", index].append(index)  # It has slower queries of its own.
             case TotalPanel() if panel.reading in counters_and_states and (chart := find_chart_of(panel, panels)):
                 groups["history", panels.index(chart)].append(index)
+            case MapPanel():
+                groups["history", index].append(index)
             case ChartPanel() | StatePanel() | TotalPanel():
                 groups["history", type(panel)].append(index)
             case _:
@@ -97,6 +101,9 @@ def _get_panel_result(task: asyncio.Future[Answer], position: int, *, is_limited
         return {"error": describe_panel_error(error, is_limited=is_limited), "refresh_s": PAUSE_MIN_S}
 
     result: Answer = {key: answer[key] for key in _GROUP_KEYS} | answer["panels"][position]
+    if "tracks" in result:
+        points = sum(len(part) for track in result["tracks"] for part in track["parts"])
+        result["refresh_s"] = max(result["refresh_s"], points / TRACK_POINTS_PER_S)
     if "lines" in result:
         # The charts of a group are computed together, so an empty one must not keep the others refreshing.
         filled = [chart for chart in answer["panels"] if chart.get("lines")]

@@ -54,6 +54,7 @@ from .document import (
     ChartPanel,
     ControlsPanel,
     Dashboard,
+    MapPanel,
     Panel,
     SqlPanel,
     StatePanel,
@@ -69,6 +70,7 @@ from .groups import find_chart_of
 from .histories import NUMBER_TABLES, STATE_TABLES, Histories
 from .job_delays import select_delays
 from .job_panels import JobPanelReader, TimeGrid
+from .map_panel import read_map_panel
 from .pacing import PAUSE_MAX_S
 from .table_panel import read_table_panel
 from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
@@ -193,6 +195,8 @@ class _PanelReader:
                     return self._read_sql(panel)
                 case AlarmsPanel():
                     return self._read_alarms(panel)
+                case MapPanel():
+                    return self._read_map(panel)
                 case ControlsPanel():
                     return read_controls_panel(self._snapshot, self._fleet, self._get_selector(panel), panel)
         except EdgewaterError as error:
@@ -435,6 +439,10 @@ class _PanelReader:
         if unknown := [name for name in used if name not in offered]:
             raise RejectError(f"there is no parameter ${unknown[0]}; a panel has $from, $to, $step and $devices")
         return {name: offered[name] for name in used}
+
+    def _read_map(self, panel: MapPanel) -> dict[str, Any]:
+        span = self._start, self._end
+        return read_map_panel(self._snapshot, self._fleet, self._get_selector(panel), self._histories, span, panel)
 
     def _read_alarms(self, panel: AlarmsPanel) -> dict[str, Any]:
         selector = self._get_selector(panel)

@@ -1,9 +1,13 @@
 // The answers of the console's API, and the globals that the classic scripts define. Times are Unix seconds.
-// The packages' own types declare the globals `preact` and `uPlot`.
+// The packages' own types declare the globals `preact`, `uPlot` and `L`.
+
+/// <reference types="leaflet" />
 
 declare var preactHooks: typeof import("preact/hooks");
 declare var htm: { bind(h: typeof preact.h): (strings: TemplateStringsArray, ...values: unknown[]) => Children };
-declare var consoleSettings: { timezone: string | null; limited?: boolean; pages?: string[] } | undefined;
+declare var consoleSettings:
+  | { timezone: string | null; limited?: boolean; pages?: string[]; map_tiles?: { url: string; attribution: string } }
+  | undefined;
 
 type Children = import("preact").ComponentChildren;
 type InputEventOf<T extends Element> = Event & { currentTarget: T };
@@ -299,7 +303,7 @@ declare namespace Api {
 
   // Dashboards
 
-  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms" | "controls" | "table";
+  type PanelKind = "chart" | "value" | "gauge" | "state" | "total" | "sql" | "alarms" | "controls" | "map" | "table";
   type SqlView = "table" | "chart" | "bars" | "number";
   interface Panel {
     kind: PanelKind;
@@ -320,6 +324,9 @@ declare namespace Api {
     show?: SqlView;
     controls?: string[];
     columns?: string[];
+    latitude?: string;
+    longitude?: string;
+    tracks?: boolean;
   }
   interface JobTable {
     stream: string;
@@ -452,6 +459,26 @@ declare namespace Api {
     note: string;
     more: number;
   }
+  interface MapMarker {
+    device: string;
+    label: string;
+    latitude: number;
+    longitude: number;
+    /** A position from the registry has none. */
+    at: number | null;
+    open_alarms: Pick<PanelAlarm, "severity" | "rule" | "text">[];
+  }
+  interface MapTrack {
+    device: string;
+    label: string;
+    parts: [latitude: number, longitude: number, at: number][][];
+  }
+  interface MapResult extends Computed {
+    markers: MapMarker[];
+    tracks: MapTrack[];
+    note: string;
+    more: number;
+  }
   interface TableRow {
     device: string;
     cells: string[];
@@ -465,6 +492,7 @@ declare namespace Api {
     more: number;
   }
   type PanelResult =
+    | MapResult
     | TableResult
     | ChartResult
     | ValuesResult

@@ -28,8 +28,8 @@ export function getPanelTitle({ title, kind, readings, reading, columns, name })
   if (kind === "total") {
     return title || `${subject} in this time range`;
   }
-  if (kind === "controls") {
-    return title || "Controls";
+  if (kind === "controls" || kind === "map") {
+    return title || (kind === "map" ? "Map" : "Controls");
   }
   return title || subject || (kind === "sql" ? "Query" : "Open alarms");
 }
@@ -40,6 +40,7 @@ export function getPanelTitle({ title, kind, readings, reading, columns, name })
  */
 export function getDataKey(panel) {
   const { kind, readings, reading, stream, name, adds_up: addsUp, device, devices, sql, every, controls } = panel;
-  const source = { readings, reading, stream, name, adds_up: addsUp, controls, columns: panel.columns };
+  const { columns, latitude, longitude, tracks } = panel;
+  const source = { readings, reading, stream, name, adds_up: addsUp, controls, columns, latitude, longitude, tracks };
   return JSON.stringify({ kind, ...source, device: device || undefined, devices, sql, every });
 }

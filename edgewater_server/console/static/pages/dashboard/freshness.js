@@ -21,6 +21,9 @@ function listAges(result) {
   if ("values" in result) {
     return result.values.map(({ device, label, at }) => ({ device, label, ageS: result.at - (at ?? result.at) }));
   }
+  if ("markers" in result) {
+    return result.markers.map(({ device, label, at }) => ({ device, label, ageS: result.at - (at ?? result.at) }));
+  }
   if ("lines" in result) {
     const held = [...(result.counters ?? []), ...(result.states ?? [])];
     const lines = [...result.lines, ...held.map((item) => ({ ...item, at: item.last?.at ? [item.last.at] : [] }))];

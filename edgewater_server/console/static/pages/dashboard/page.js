@@ -61,7 +61,7 @@ function listDownloads({ id, dashboard: { panels }, downloads = [] }) {
     params: { dashboard: id, panel: String(indexes[0]) },
   }));
   const showsReadings = panels.some(
-    (panel, index) => (panel.reading || panel.readings) && !downloads.flat().includes(index),
+    (panel, index) => (panel.reading || panel.readings || panel.latitude) && !downloads.flat().includes(index),
   );
   return showsReadings ? [READINGS, ...results] : [...results, READINGS];
 }

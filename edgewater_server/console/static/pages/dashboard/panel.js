@@ -25,6 +25,7 @@ const CONTENTS = {
   sql: SqlPanel,
   alarms: AlarmsPanel,
   controls: ControlsPanel,
+  map: loadOnDemand(() => import("./panels/map.js")),
   table: loadOnDemand(() => import("./panels/table.js")),
 };
 const NARROW_WIDTH_MAX = 3;

@@ -6,12 +6,13 @@ import { html, useState } from "../../shared/preact.js";
 import { ControlFields } from "./control_fields.js";
 import { DevicePicker } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
+import { MapFields } from "./map_fields.js";
 import { Panel } from "./panel.js";
 import { emptyNote } from "./panels/body.js";
 import { ReadingFields } from "./reading_fields.js";
 
 /** @import { Selection, View } from "./data.js" */
-/** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading" | "columns">>} Fields The fields of all kinds of panels. */
+/** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading" | "columns">>} Fields Those of all kinds. */
 /** @typedef {{ fields: Fields, change: (changes: Partial<Fields>) => void }} FieldProps */
 
 const KINDS = Object.entries({
@@ -20,12 +21,13 @@ const KINDS = Object.entries({
   gauge: "Gauge",
   state: "State",
   total: "Total",
+  map: "Map",
   table: "Table",
   sql: "SQL",
   alarms: "Alarms",
   controls: "Controls",
 });
-const KINDS_WITHOUT_READINGS = ["sql", "alarms", "controls"];
+const KINDS_WITHOUT_READINGS = ["map", "sql", "alarms", "controls"];
 const READINGS_MAX = 12;
 const FOLLOW_SELECTION = "Follow the dashboard’s selection";
 const MINUTES = "FROM readings_1m\nWHERE minute >= $from AND minute < $to\n  AND device IN $devices";
@@ -57,6 +59,9 @@ function toFields(panel) {
     sql = EXAMPLES.table,
     show = "table",
     controls = [],
+    latitude = "latitude",
+    longitude = "longitude",
+    tracks = true,
   } = panel ?? {};
   const readings = panel?.readings ?? panel?.columns ?? (reading ? [reading] : []);
   return {
@@ -74,6 +79,9 @@ function toFields(panel) {
     sql,
     show,
     controls,
+    latitude,
+    longitude,
+    tracks,
   };
 }
 
@@ -97,6 +105,7 @@ function toPanel(fields, original) {
     gauge: { ...value, min, max },
     state: value,
     total: { ...value, adds_up: addsUp },
+    map: { latitude: fields.latitude, longitude: fields.longitude, tracks: fields.tracks },
     table: { columns: readings, stream, name },
     sql: { sql, show },
     alarms: {},
@@ -114,7 +123,10 @@ function quoteWord(word) {
 
 /** @param {Fields} fields */
 function findProblem(fields) {
-  const { kind, min, max, sql } = fields;
+  const { kind, min, max, sql, latitude, longitude } = fields;
+  if (kind === "map" && (!latitude || !longitude || latitude === longitude)) {
+    return "Name one reading for the latitude, and another for the longitude.";
+  }
   if (kind === "sql") {
     return sql.trim() ? "" : "Write a query.";
   }
@@ -253,6 +265,7 @@ export function PanelForm({ original, view, answer, onApply, onClose }) {
           ${kind === "total" && html`<p class="soft">Shows ${totalMeaning} in the time range.</p>`}
           ${kind === "table" && html`<p class="soft">Lists a job’s rows: time, device and the chosen columns.</p>`}
           ${kind === "sql" && html`<${SqlFields} fields=${fields} change=${change} onRun=${setPreviewedSql} />`}
+          ${kind === "map" && html`<${MapFields} fields=${fields} change=${change} />`}
           ${kind === "controls" && html`<${ControlFields} fields=${fields} change=${change} />`}
           ${!KINDS_WITHOUT_READINGS.includes(kind) && html`<${ReadingFields} fields=${fields} change=${change} />`}
           ${kind === "gauge" && html`<${ScaleFields} fields=${fields} change=${change} />`}

@@ -15,7 +15,7 @@ const READINGS_LISTED = 24;
  * @param {string} device A device, or "" for all.
  * @returns {Promise<{ known: string[], isCounter: (name: string) => boolean }>}
  */
-async function loadReadingNames(device) {
+export async function loadReadingNames(device) {
   /** @type {Api.DeviceList} */
   const { devices } = await get("devices", { q: device, rows: 1000 });
   const members = devices.filter((item) => !device || item.device === device);

@@ -45,6 +45,8 @@ def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> N
         ({"panels": [{"kind": "state", "stream": "costs", "reading": "tariff"}]}, "a state cannot"),
         ({"theme": "dark"}, "unknown field `theme`"),
         ({"panels": [{"kind": "pie"}]}, r"panels\[0\].kind"),
+        ({"panels": [{"kind": "map", "latitude": "longitude"}]}, "must be two readings"),
+        ({"panels": [{"kind": "map", "tiles": "http://127.0.0.1/{z}/{x}/{y}"}]}, "unknown field `tiles`"),
         ({"panels": [{"kind": "table", "columns": ["km"]}]}, "a table needs a `stream`"),
         ({"panels": [{"kind": "table", "stream": "trips"}]}, "missing required field `columns`"),
         ({"panels": [{"kind": "table", "stream": "trips", "columns": []}]}, r"panels\[0\].columns"),

@@ -1,0 +1,49 @@
+"""Thinning fixes to a track."""
+
+import math
+
+import pyarrow as pa
+import pytest
+
+from edgewater_server.console.dashboards.tracks import build_track
+
+
+def build(fixes, points_max=200):
+    rows = [{"latitude": north, "longitude": east, "at_us": at_s * 1_000_000} for north, east, at_s in fixes]
+    return build_track(pa.Table.from_pylist(rows), points_max)
+
+
+def test_short_trip_between_long_stops_keeps_its_shape_with_real_fixes():
+    angles = [min(max(at_s - 10_000, 0), 300) / 300 * math.tau for at_s in range(20_000)]
+    fixes = [(48 + math.sin(angle), 11 + math.cos(angle), at_s) for at_s, angle in enumerate(angles)]
+    (points,) = build(fixes)
+
+    assert len(points) <= 200
+    assert set(points) <= set(fixes)
+    assert (points[0], points[-1]) == (fixes[0], fixes[-1])
+    assert max(min(math.dist(fix[:2], point[:2]) for point in points) for fix in fixes[10_000:10_300]) < 0.06
+
+
+def test_one_wild_fix_does_not_take_the_points_of_the_others():
+    fixes = [(48 + at_s / 1e6, 11, at_s) if at_s != 77 else (-60, -120, at_s) for at_s in range(5000)]
+    assert len(build(fixes)[0]) > 90
+
+
+@pytest.mark.parametrize(
+    ("times", "lengths"),
+    [([5], [1]), ([0, 1, 2, 500, 501, 2000, 2001], [5, 2]), ([0, 3600, 7200, 10_800, 90_000], [4, 1])],
+)
+def test_track_breaks_at_a_pause_that_is_long_for_the_device(times, lengths):
+    assert [len(part) for part in build([(48, 11, at_s) for at_s in times])] == lengths
+
+
+def test_of_too_many_gaps_those_with_a_move_are_kept():
+    fixes = [(48 if index < 2500 else 52, 11, index // 5 * 3600 + index) for index in range(5000)]
+    track = build(fixes)
+    assert sum(map(len, track)) <= 200
+    assert all(len({latitude for latitude, _, _ in part}) == 1 for part in track)
+
+
+def test_line_across_the_antimeridian_stays_short():
+    (points,) = build([(-17, 179.5, 0), (-17, -179.5, 1), (-17, 179, 2)])
+    assert [longitude for _, longitude, _ in points] == [179.5, 180.5, 179]
