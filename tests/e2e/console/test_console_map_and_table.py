@@ -88,7 +88,10 @@ def tile_server():
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             requests.append(self.headers)
-            self.send_response(404 if self.path.startswith("/missing") else 200)
+            if self.path.startswith("/missing"):
+                self.send_error(404)
+                return
+            self.send_response(200)
             self.send_header("content-type", "image/svg+xml")
             self.end_headers()
             self.wfile.write(TILE)
@@ -114,6 +117,8 @@ def open_both(browser, stack, identifier, size):
     browser.until("$('.leaflet-tooltip') && $('.panel tbody') !== null")
     assert browser.value("document.documentElement.scrollWidth") <= size[0]
     assert browser.value("$('.leaflet-container').offsetHeight") > 250
+    if size == PHONE:
+        assert browser.value("$('[data-kind=table] .content').scrollWidth") <= size[0]
 
 
 def tap(browser, element):
@@ -129,6 +134,7 @@ def test_editor_adds_both_panels_and_no_request_leaves_the_console(browser, stac
     click(browser, "#add")
     choose(browser, "#panel-form", "Map")
     wait_for_text(browser, ".preview", "Depot")
+    assert browser.value("$('#panel-form .choice').scrollWidth <= $('#panel-form .fields').offsetWidth")
     browser.picture(tmp_path / "panels-editor-map-form.png")
     click(browser, "#panel-form .bar > button.main")
 
@@ -146,7 +152,7 @@ def test_editor_adds_both_panels_and_no_request_leaves_the_console(browser, stac
     assert (document["version"], document["panels"][2]["columns"]) == (9, TRIPS["columns"])
     wait_for_text(browser, "[data-kind=map] .notes", "set map_tiles")
     browser.until("$('.leaflet-tooltip') && $('.panel tbody') !== null")
-    assert list_texts(browser, "td.number") == ["1,234.56 EUR", "8.00", "0.30 EUR"]
+    assert list_texts(browser, "td.number > [title]") == ["1,234.56 EUR", "8.00", "0.30 EUR"]
     assert list_texts(browser, "[data-kind=map] .legend a") == [MARKUP, "Depot", "elm-van"]
     assert "2 h" in list_texts(browser, "[data-kind=map] .legend .age")[-1]
     # Across the antimeridian, the view would otherwise be that of the whole world.
@@ -174,14 +180,13 @@ def test_customer_sees_their_own_devices_on_tiles_and_downloads_the_table(
 
     for name, size in {"phone": PHONE, "wide": LAPTOP}.items():
         open_both(browser, stack, identifier, size)
-        browser.until("$('.leaflet-tile-loaded')?.style.opacity === '1'")
+        browser.until("$('.leaflet-tile-loaded') !== null")
         assert sorted(list_texts(browser, ".leaflet-tooltip")) == [MARKUP, "Depot"]
         browser.picture(tmp_path / f"panels-customer-{name}.png")
 
         tap(browser, "[...document.querySelectorAll('.map-marker')].at(-1)")
         wait_for_text(browser, ".leaflet-popup", f"{MARKUP} is too fast")
         wait_for_text(browser, ".leaflet-popup", "-16.800000, -179.950000")
-        browser.until("$('.leaflet-popup').style.opacity === '1'")
         browser.picture(tmp_path / f"panels-customer-{name}-popup.png")
         page = browser.value("$('main').innerHTML")
         assert [word for word in ("elm", "Eve", "trips", ">margin") if word in page] == []

@@ -25,6 +25,9 @@ export function getDefaultSize(kind, show) {
   if (kind === "value" || kind === "total" || (kind === "sql" && show === "number")) {
     return { width: 3, height: 1 };
   }
+  if (kind === "table") {
+    return { width: 12, height: 2 };
+  }
   if (kind === "map") {
     return { width: 6, height: 3 };
   }

@@ -66,7 +66,13 @@ export class LeafletMap {
   constructor(element, onMoved, onTiles) {
     // The wheel and one finger scroll the page, until the map is clicked. A zoom's animation would outlast `remove()`.
     const dragging = !matchMedia("(pointer: coarse)").matches;
-    const options = { scrollWheelZoom: false, dragging, zoomAnimation: false, trackResize: false };
+    const options = {
+      scrollWheelZoom: false,
+      dragging,
+      zoomAnimation: false,
+      fadeAnimation: false,
+      trackResize: false,
+    };
     const renderer = L.svg();
     const map = L.map(element, { ...options, renderer, maxZoom: ZOOM_MAX, attributionControl: false });
     map.on("click popupopen", () => {

@@ -2,8 +2,9 @@
 
 import { formatFixed } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
+import { loadStyles } from "../../../shared/styles.js";
 import { Table } from "../../../shared/table.js";
-import { deviceLink, safeText } from "../../../shared/text.js";
+import { deviceLink, onPhone, safeText } from "../../../shared/text.js";
 import { zone } from "../../../shared/time.js";
 import { Body, emptyNote } from "./body.js";
 import { makeCellFormat, parseNumber } from "./cells.js";
@@ -11,6 +12,8 @@ import { makeCellFormat, parseNumber } from "./cells.js";
 /** @import { Column } from "../../../shared/table.js" */
 
 const DECIMALS = [0, 1, 2, 3, 4, 5, 6];
+
+await loadStyles(new URL("../../../styles/table_panel.css", import.meta.url));
 
 /**
  * Return the format of a column. One that the job has rounded, such as a price, keeps all its decimals.
@@ -39,7 +42,8 @@ export default function TablePanel({ result }) {
     const cell = (/** @type {Api.TableRow} */ { device, cells: { [index]: text } }) => {
       const unit = text && devices[device].units[index];
       const suffix = unit && [" ", html`<small>${safeText(unit)}</small>`];
-      return html`<span title=${text}>${safeText(format(text))}${suffix}</span>`;
+      const label = text && index > 0 && onPhone([safeText(name), " "]);
+      return html`${label}<span title=${text}>${safeText(format(text))}${suffix}</span>`;
     };
     return { heading: index ? safeText(name) : "time", isNumber: number, isShort: number || !index, cell };
   });
@@ -47,7 +51,7 @@ export default function TablePanel({ result }) {
     heading: "device",
     cell: (/** @type {Api.TableRow} */ { device }) => deviceLink(device, devices[device].label),
   };
-  const table = html`<${Table} label="Rows" columns=${[time, deviceColumn, ...named]} rows=${rows} folds=${false} />`;
+  const table = html`<${Table} label="Rows" columns=${[time, deviceColumn, ...named]} rows=${rows} />`;
   return html`
     <${Body} source=${result} leftOut=${more} notes=${[more > 0 && "The download has all rows.", note]}>
       ${rows.length ? table : emptyNote("No rows in this time range")}
