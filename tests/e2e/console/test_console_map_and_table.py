@@ -159,6 +159,9 @@ def test_editor_adds_both_panels_and_no_request_leaves_the_console(browser, stac
     assert list_texts(browser, ".leaflet-control-scale-line")[0] in ("3 km", "5 km", "10 km")
     browser.picture(tmp_path / "panels-editor-wide.png")
 
+    browser.value("$('.map-track').dispatchEvent(new MouseEvent('click', { bubbles: true }))")
+    wait_for_text(browser, ".leaflet-popup", MARKUP)
+
     assert [url for url in browser.value(LIST_REQUESTS) if not url.startswith(f"{stack.url}/")] == []
     assert (browser.value(COUNT_MARKUP), browser.errors) == (0, [])
 
