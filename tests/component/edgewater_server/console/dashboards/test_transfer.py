@@ -21,6 +21,7 @@ from edgewater_server.console.dashboards.store import (
 )
 from lake.commits import Commits, open_commits
 from tests.support.data.backups import run_command
+from tests.support.processes import ROOT
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 BOILERS = Dashboard(1, "Boilers", panels=(ValuePanel(reading="température"), SqlPanel(sql="SELECT 1\nFROM readings")))
@@ -168,3 +169,12 @@ def test_mistake_is_reported_with_file_and_line(tmp_path: Path, line: bytes, mes
 
     with pytest.raises(RejectError, match=f"a.json{message}"):
         read_dashboard_file(tmp_path / "a.json")
+
+
+def test_map_and_table_are_exported_and_imported_unchanged(commits: Commits, run: Run) -> None:
+    sample = decode_dashboard((ROOT / "tests/compatibility/golden/dashboards/version-9.json").read_bytes())
+    create_dashboard(commits, sample, "anna", NOW)
+    run("export")
+
+    (file,) = transfer.import_dashboards(commits, [Path("dashboards")], NOW)
+    assert (read_dashboard_file(file.path).dashboard, file.outcome) == (sample, transfer.Outcome.UNCHANGED)
