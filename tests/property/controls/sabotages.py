@@ -28,7 +28,7 @@ SABOTAGES = {
     "the-last-set-wins": _replace(39, _WANTED, "sets[0]", "sets[-1]"),
     "set-beats-a-person": _replace(61, _WANTED, "hand is not None", "hand is not None and not demands.sets"),
     "a-new-control-sends-its-default": _replace(61, _WANTED, "not record.is_used"),
-    "set-never-lapses": _replace(42, "demands:DemandFinder._is_fresh", "age_s < expires_s", "age_s < math.inf"),
+    "set-never-lapses": _replace(42, "demands:DemandFinder._has_fresh_reading", "< expires_s", "< math.inf"),
     "a-persons-value-never-lapses": _replace(96, f"{_TARGET}apply_demands", "now_s >= record.hand_until_s"),
     "force-cancels-nothing": _replace(16, f"{_TARGET}apply_demands", "demands.forces and record.hand != OFF"),
     "force-cancels-off": _replace(61, f"{_TARGET}apply_demands", " and record.hand != OFF", ""),

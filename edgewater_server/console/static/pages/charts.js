@@ -245,7 +245,8 @@ function ChartsAndTable({ charts, statistic, onRemove }) {
  */
 function ChartDownload({ charts: { histories, from, to, step } }) {
   const params = { lines: encodeLines(histories), interval: String(step) };
-  const label = `${countOf(histories.length, "line")}: the mean, lowest and highest value of every ${describeStep(step)}`;
+  const lineCount = countOf(histories.length, "line");
+  const label = `${lineCount}: the mean, lowest and highest value of every ${describeStep(step)}`;
   return html`
     <${DownloadButton} range=${{ from, to }} selection=${{}} label=${label} contents=${[{ name: "Chart", params }]} />
   `;
@@ -260,7 +261,13 @@ function LineOptions({ interval, statistic }) {
       <option value="">Interval: automatic</option>
       ${INTERVALS_S.map((seconds) => html`<option value=${seconds}>Interval: ${describeInterval(seconds)}</option>`)}
     </select>
-    <${Choice} id="statistic" label="Value of each interval" options=${STATISTICS} chosen=${statistic} onChoose=${chooseStatistic} />
+    <${Choice}
+      id="statistic"
+      label="Value of each interval"
+      options=${STATISTICS}
+      chosen=${statistic}
+      onChoose=${chooseStatistic}
+    />
   `;
 }
 
@@ -292,6 +299,7 @@ function SelectionForm({ readings }) {
     setOutcome({ notes: [data.problem, ...result.notes].filter(Boolean), lines: encodeLines(result.readings) });
   });
   const listOptions = (/** @type {string[]} */ texts = []) => texts.map((text) => html`<option value=${text} />`);
+  const notes = outcome.lines === lines && outcome.notes.length ? [outcome.notes.join(" ")] : [];
   return html`
     <form class="bar" id="add-selection" onSubmit=${add} onFocusIn=${() => setTyped(typed ?? "")}>
       <input
@@ -306,11 +314,18 @@ function SelectionForm({ readings }) {
         onInput=${handleValue(setTyped)}
       />
       <datalist id="selectors">${listOptions(offers?.selectors)}</datalist>
-      <input list="names" name="name" placeholder="Their reading" aria-label="Their reading" autocomplete="off" required />
+      <input
+        list="names"
+        name="name"
+        placeholder="Their reading"
+        aria-label="Their reading"
+        autocomplete="off"
+        required
+      />
       <datalist id="names">${listOptions(offers?.readings)}</datalist>
       <button>Add all</button>
     </form>
-    <${Warnings} id="left-out" sentences=${outcome.lines === lines && outcome.notes.length ? [outcome.notes.join(" ")] : []} />
+    <${Warnings} id="left-out" sentences=${notes} />
   `;
 }
 
@@ -392,20 +407,22 @@ function ChartsPage() {
     list.data?.count === 0 && !typed
       ? html`No device has sent anything yet. ${!isLimited && html`<a href="./">Show the first steps</a>`}`
       : "No line yet. Add a reading below.";
+  const surplusNote = `A chart has at most ${LINES_MAX} lines. Left out: the link’s last ${countOf(surplus, "line")}.`;
+  const shown = load && charts.data;
   return html`
     <div class="top"><h1>Charts</h1><p class="soft" id="span">${describeRange(range)}</p></div>
     <div class="bar"><${RangePicker} range=${range} /></div>
     <div class="bar">
       <${LineOptions} interval=${interval} statistic=${statistic} />
       <div class="bar end">
-        ${load && charts.data && html`<${ChartDownload} charts=${charts.data} />`}
+        ${shown && html`<${ChartDownload} charts=${shown} />`}
         <${Button} onClick=${() => copyText(location.href)}>Copy link<//>
       </div>
     </div>
     <section id="lines">
-      <${Warnings} sentences=${surplus ? [`A chart has at most ${LINES_MAX} lines. Left out: the link’s last ${countOf(surplus, "line")}.`] : []} />
+      <${Warnings} sentences=${surplus ? [surplusNote] : []} />
       ${load && html`<${ErrorNotice} error=${charts.error} reload=${charts.reload} />`}
-      ${load && charts.data && html`<${ChartsAndTable} charts=${charts.data} statistic=${statistic} onRemove=${remove} />`}
+      ${shown && html`<${ChartsAndTable} charts=${shown} statistic=${statistic} onRemove=${remove} />`}
       ${!load && list.data && html`<p class="soft">${hint}</p>`}
       <${ErrorNotice} error=${list.error} reload=${list.reload} />
       <${AddForm} readings=${readings} offered=${offered} onType=${setTyped} />
