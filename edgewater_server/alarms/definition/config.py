@@ -146,7 +146,8 @@ class AlarmConfig:
             elif with_patterns and is_pattern(receiver):
                 receivers += self._expand_pattern(receiver, name, table.texts("to"))
             else:
-                suggestion = suggest_name(receiver, defined, f"write a section [to.{receiver}]; there are")
+                advice = f"write a section [to.{receiver}]"
+                suggestion = suggest_name(receiver, defined, f"{advice}; there are") if defined else advice
                 table.fail(f"there is no receiver {quote_value(receiver)}; {suggestion}", "to")
         return tuple(dict.fromkeys(receivers))
 

@@ -97,6 +97,12 @@ class TestConfig:
             AlarmConfig(file)
         assert why in str(caught.value)
 
+    def test_file_without_receivers_gets_no_empty_list_of_them(self, tmp_path: Path) -> None:
+        file = tmp_path / "edgewater.toml"
+        file.write_text(HOT)
+        with pytest.raises(SettingsError, match=r"write a section \[to\.me\]$"):
+            AlarmConfig(file)
+
 
 def readings(
     *values: float, device: str = "boiler-1", seq: int = 1, ago_s: float = 600, every_s: float = 10
