@@ -29,18 +29,32 @@ class MissingZoneError(RejectError):
     """A time is well formed, but has no time zone."""
 
 
-def parse_timestamp(value: datetime | str) -> datetime:
-    """Convert a datetime or an ISO 8601 string to UTC. Raise RejectError if it is invalid or has no time zone."""
+def parse_timestamp(value: datetime | str, timezone: str = "UTC") -> datetime:
+    """Convert a datetime or an ISO 8601 string to UTC. Raise RejectError if it is invalid or its zone is unknown.
+
+    A time without an offset is local in `timezone`, unless that is UTC, which the user may not have chosen.
+    """
     if isinstance(value, str):
         try:
             value = datetime.fromisoformat(value)
         except ValueError:
             raise RejectError(f"{quote_value(value)} is not a time; write it like 2026-01-01T00:00Z") from None
+    if value.tzinfo is None and timezone != "UTC":
+        return _convert_local_time(value, timezone)
     if value.tzinfo is None:
         raise MissingZoneError(
             f"{value.isoformat()} has no time zone; add one: {value.isoformat()}Z as text, or tzinfo=datetime.UTC"
         )
     return value.astimezone(UTC)
+
+
+def _convert_local_time(value: datetime, timezone: str) -> datetime:
+    first, second = (value.replace(tzinfo=load_zone(timezone), fold=fold) for fold in (0, 1))
+    if first.astimezone(UTC) < second.astimezone(UTC):
+        raise RejectError(
+            f"{value.isoformat()} occurs twice in {timezone}; write {first.isoformat()} or {second.isoformat()}"
+        )
+    return first.astimezone(UTC)
 
 
 def parse_point_in_time(text: str, now: datetime, where: str, purpose: Purpose = Purpose.GENERAL) -> datetime:

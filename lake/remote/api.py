@@ -154,7 +154,8 @@ class RemoteSnapshot:
         """Return the rows of `scan()` with their note."""
         names = None if columns is None else list(columns)
         timezone = _choose_timezone(timezone, self.timezone)
-        command = Scan(self._id, table, names, device, _format_time(start), _format_time(end), timezone)
+        start, end = _format_time(start, timezone), _format_time(end, timezone)
+        command = Scan(self._id, table, names, device, start, end, timezone)
         return _fetch_result(self._address, command)
 
     def query(
@@ -269,5 +270,5 @@ def _choose_timezone(timezone: str | None, default: str) -> str:
     return default if timezone is None else check_timezone(timezone)
 
 
-def _format_time(value: datetime | str | None) -> str | None:
-    return None if value is None else parse_timestamp(value).isoformat()
+def _format_time(value: datetime | str | None, timezone: str = "UTC") -> str | None:
+    return None if value is None else parse_timestamp(value, timezone).isoformat()

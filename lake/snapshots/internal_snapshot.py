@@ -321,8 +321,9 @@ class Table:
         Args:
             columns: The columns to return. By default all are returned.
             device: Return only the rows of this device.
-            start: Return only rows at or after this time, which is a datetime with a time zone or a string such as
-            "2026-01-01T00:00Z". It is compared with `ts`, or else with the table's first timestamp column.
+            start: Return only rows at or after this time, which is a datetime or a string such as "2026-01-01T00:00Z".
+            Without an offset, it is local in `timezone`, and refused if that is UTC. It is compared with `ts`, or else
+            with the table's first timestamp column.
             end: Return only rows before this time.
             timezone: The zone in which times are returned. The default is that of `edgewater.open()`, or else UTC.
 
@@ -331,11 +332,13 @@ class Table:
         """
         from lake.query.engine import QueryLimits, run_query
         from lake.query.result import Result
+        from lake.query.timestamps import parse_timestamp
 
-        limits = QueryLimits(timezone=self._snapshot.with_timezone(timezone).timezone)
+        snapshot = self._snapshot.with_timezone(timezone)
+        start, end = (None if bound is None else parse_timestamp(bound, snapshot.timezone) for bound in (start, end))
+        limits = QueryLimits(timezone=snapshot.timezone)
         is_planned = self._is_view or bool(self._snapshot.find_merged_tables([self.name]))
         result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_planned)
-        snapshot = self._snapshot.with_timezone(timezone)
         note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
         return Result(result.arrow(), note)
 

@@ -235,6 +235,11 @@ def test_zone_of_open_applies_to_queries_snapshots_and_scans(console: ServedCons
         assert call(remote).schema.field("ts").type.tz == "Asia/Kolkata"
         assert call(remote) == call(local)
 
+    last = scan_readings(local)["ts"][-1].as_py()
+    since_last = [here.table("readings").scan(start=last.replace(tzinfo=None)).arrow() for here in (remote, local)]
+    assert since_last[0] == since_last[1]
+    assert min(since_last[0]["ts"].to_pylist()) == last
+
 
 @pytest.mark.parametrize(
     "options",

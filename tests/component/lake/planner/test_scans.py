@@ -60,6 +60,15 @@ def test_scan_of_wide_applies_device_period_and_zone(here):
     assert result.columns == here.table("wide").schema.names == ["device", "ts", "mode", "volume"]
 
 
+def test_bounds_without_an_offset_are_local_in_the_scans_zone(here):
+    # Madrid is two hours ahead in May, so its 2 May has the hours 22 to 45.
+    result = here.table("wide").scan(["volume"], "m-1", "2026-05-02", "2026-05-03", timezone="Europe/Madrid")
+    assert result.arrow()["volume"].to_pylist() == [*range(22, 46)]
+
+    with pytest.raises(RejectError, match=r"twice in Europe/Madrid; write \S+\+02:00 or \S+\+01:00"):
+        here.table("wide").scan(start="2026-10-25T02:30", timezone="Europe/Madrid")
+
+
 def test_scan_is_sorted_by_columns_that_it_does_not_return(here):
     assert here.snapshot().scan("wide", ["volume"])["volume"].to_pylist() == [*HOURS] * 3
 
