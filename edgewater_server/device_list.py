@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Literal, NotRequired, TypedDict
+from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 from edgewater.protocol.fixed_phrases import get_failing_function, split_problems
 from edgewater.text.name_patterns import FLOOD_NAMES_MIN
@@ -16,6 +16,9 @@ from edgewater.text.units import format_duration
 from .status.device_stats import collect_all_devices
 from .status.reader import get_lake_location, observe_stack
 from .status.report_types import DeviceStats
+
+if TYPE_CHECKING:
+    from edgewater_server.alarms.table import OpenAlarms
 
 __all__ = ["ListedDevice", "device_list"]
 
@@ -31,6 +34,8 @@ class ListedDevice(TypedDict):
     trouble: str
     trouble_cause: NotRequired[Literal["alarm", "function"]]
     """For the console only: "alarm" if open alarms are all the trouble, or "function" if a function fails."""
+    severity: NotRequired[Literal["critical"]]
+    """For the console only: set if an open alarm is critical."""
     more_readings: NotRequired[int]
     """The number of names that the console has left out of `readings`."""
     decoded_name: NotRequired[str]
@@ -62,7 +67,7 @@ def device_list(
     lake_location = get_lake_location(directory)
     stored_devices: dict[str, SeenDevice] = {}
     names: set[str] = set()
-    alarms: dict[str, tuple[int, str]] = {}
+    alarms: dict[str, OpenAlarms] = {}
     since = None
     snapshot = None
     if "://" in lake_location or (Path(lake_location) / IDENTITY).exists():
@@ -89,6 +94,8 @@ def device_list(
         )
         if cause := _classify_trouble(live, has_alarms=name in alarms):
             devices[-1]["trouble_cause"] = cause
+        if name in alarms and alarms[name].is_critical:
+            devices[-1]["severity"] = "critical"
         if live is not None and live["agent_version"]:
             devices[-1]["agent_version"] = live["agent_version"]
     _sort_by_relevance(devices, live_devices)
@@ -124,10 +131,10 @@ def _classify_trouble(live: DeviceStats | None, *, has_alarms: bool) -> Literal[
     return "function" if has_failing_function else None
 
 
-def _describe_trouble(live: DeviceStats | None, alarms: tuple[int, str] | None) -> str:
+def _describe_trouble(live: DeviceStats | None, alarms: OpenAlarms | None) -> str:
     parts = ["" if live is None else _describe_problem(live)]
     if alarms is not None:
-        count, rule = alarms
+        count, rule, _ = alarms
         parts.append(f"open alarm: {rule}" + (f" and {count - 1:,} more" if count > 1 else ""))
     return "; ".join(filter(None, parts))
 

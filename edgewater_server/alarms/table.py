@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -27,6 +27,7 @@ __all__ = [
     "MOVED",
     "SCHEMA",
     "TIME",
+    "OpenAlarms",
     "acknowledge_alarm",
     "close_alarm",
     "get_change_time",
@@ -134,15 +135,25 @@ def remove_start_time(text: str) -> str:
     return _START_TIME.sub("", text)
 
 
-def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, tuple[int, str]]:
-    """Return each device's number of open alarms, acknowledged or not, and the rule of its most urgent one."""
+class OpenAlarms(NamedTuple):
+    """The number of a device's open alarms, and the rule and severity of its most urgent one."""
+
+    total: int
+    rule: str
+    is_critical: bool
+
+
+def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, OpenAlarms]:
+    """Summarize each device's open alarms, acknowledged or not."""
     if ALARMS not in snapshot.tables:
         return {}
     # A table that an earlier release wrote may lack the column.
     not_closed = "closed_by IS NULL" if "closed_by" in {field.name for field in snapshot.columns(ALARMS)} else "true"
-    sql = f"""SELECT device, count(*) AS alarms, first(rule ORDER BY severity != 'critical', alarm DESC) AS rule
+    sql = f"""SELECT device, count(*) AS alarms, first(rule ORDER BY severity != 'critical', alarm DESC) AS rule,
+            bool_or(severity = 'critical') AS is_critical
         FROM {ALARMS} WHERE state = 'raised' AND device != '' AND {not_closed} GROUP BY device"""  # noqa: S608 - constants
-    return {row["device"]: (row["alarms"], row["rule"] or "") for row in snapshot.query(sql).dicts()}
+    rows = snapshot.query(sql).dicts()
+    return {row["device"]: OpenAlarms(row["alarms"], row["rule"] or "", bool(row["is_critical"])) for row in rows}
 
 
 def _describe_deliveries(latest: _Deliveries) -> str:

@@ -100,7 +100,9 @@ def _run(arguments: argparse.Namespace) -> int:
 
     if arguments.json:
         for device in devices:
-            device.pop("trouble_cause", None)  # It is not among the documented keys.
+            # These are not among the documented keys.
+            device.pop("trouble_cause", None)
+            device.pop("severity", None)
         print_json(devices)
         return 0
 

@@ -108,6 +108,7 @@ declare namespace Api {
     silent: boolean;
     trouble: string;
     trouble_cause?: "alarm" | "function";
+    severity?: "critical";
     register?: Record<string, string>;
   }
   interface DeviceList {

@@ -248,6 +248,8 @@ def test_overview_names_alarms_and_dashboards_and_the_device_page_draws_limit_an
     browser.until("$('canvas')?.labels?.length > 0")
     assert browser.value("findMarks('.reading', 'bad', [0.2, 0.9])") == [True, True]
     assert browser.value("findShade('.reading', [0.2, 0.9])") == [False, True]
+    open_page(browser, stack, "devices.html")
+    wait_for_text(browser, "main .line:has(.mark.bad)", "open alarm: hot")
 
 
 def test_overview_is_not_well_with_a_value_out_of_limits_and_a_column_has_its_unit_and_limit(browser, stack):

@@ -14,9 +14,9 @@ import {
   deviceLink,
   joinWith,
   labelListedDevice,
-  mark,
   onPhone,
   safeText,
+  severityMark,
   soft,
   valueWithUnit,
 } from "../shared/text.js";
@@ -66,7 +66,8 @@ function lastValues({ device, readings, more_readings, register }, values, query
  * @returns {Column<Api.ListedDevice>[]}
  */
 function buildColumns(values, query) {
-  const troubleLine = (/** @type {string} */ text) => html`<span class="line">${mark("warn")}${safeText(text)}</span>`;
+  const troubleLine = (/** @type {Api.ListedDevice} */ { trouble, severity }) =>
+    trouble && html`<span class="line">${severityMark(severity ?? null)}${safeText(trouble)}</span>`;
   return [
     {
       heading: "Device",
@@ -76,7 +77,7 @@ function buildColumns(values, query) {
         entry.register?.site && soft([" ", safeText(entry.register.site)]),
       ],
     },
-    { heading: "State", slot: "below", cell: ({ trouble }) => trouble && troubleLine(trouble) },
+    { heading: "State", slot: "below", cell: troubleLine },
     { heading: "Last values", slot: "bottom-left", cell: (entry) => lastValues(entry, values, query) },
     {
       heading: "Rows",

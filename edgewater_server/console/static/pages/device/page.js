@@ -11,7 +11,16 @@ import { html } from "../../shared/preact.js";
 import { RevisionsTable } from "../../shared/revisions.js";
 import { listDeviceDelays, useOverview } from "../../shared/status.js";
 import { Table } from "../../shared/table.js";
-import { deviceLink, labelListedDevice, mark, moment, onPhone, safeLines, safeText, soft } from "../../shared/text.js";
+import {
+  deviceLink,
+  labelListedDevice,
+  moment,
+  onPhone,
+  safeLines,
+  safeText,
+  severityMark,
+  soft,
+} from "../../shared/text.js";
 import { formatAgo, now } from "../../shared/time.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
@@ -55,7 +64,8 @@ function StatusLine({ device }) {
   const overview = useOverview();
   const seen = device.seen_at ? `Seen ${formatAgo(device.seen_at)}.` : "Last seen at an unknown time.";
   if (device.trouble) {
-    return html`<p>${mark("warn")}<strong>${safeText(device.trouble)}</strong>. ${soft(seen)}</p>`;
+    const symbol = severityMark(device.severity ?? null);
+    return html`<p>${symbol}<strong>${safeText(device.trouble)}</strong>. ${soft(seen)}</p>`;
   }
   const shown = device.values.map(({ at }) => ({ device: id, label: "This device", ageS: now() - (at ?? now()) }));
   const shownOfGateway = gateway ? shown.map((value) => ({ ...value, device: gateway, label: "Its gateway" })) : [];

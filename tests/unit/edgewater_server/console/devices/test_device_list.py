@@ -72,6 +72,7 @@ def test_device_needs_attention_while_it_has_an_open_alarm_even_if_acknowledged(
         ("seen", "open alarm: warm"),
     ]
     assert [device.get("trouble_cause") for device in listed["devices"][:4]] == [None, "alarm", "alarm", None]
+    assert [device.get("severity") for device in listed["devices"][:4]] == [None, "critical", None, None]
 
 
 @pytest.mark.parametrize(
