@@ -80,7 +80,7 @@ $(STAMP): $(LOCK) $(TEST_STAMP)
 demo: $(DEMO_STAMP)  ## run the whole pipeline on this computer's readings, in about a minute
 	@$(BIN)/edgewater demo
 
-test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes about three minutes
+test: $(TEST_STAMP)  ## the quick tests, with fixed seeds; needs only Python and takes three to five minutes
 	@$(BIN)/python -m tools.run_suites --quick
 
 test-changed: $(STAMP)  ## the tests nearest to the uncommitted changes, or to all since BASE=main
