@@ -12,6 +12,7 @@ import msgspec
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.names import decode_device_name, label_device
 from edgewater_server.console.dashboards.document import LINES_MAX
 from edgewater_server.console.dashboards.fleet import Fleet
 from edgewater_server.console.dashboards.selection import Selection
@@ -94,7 +95,10 @@ def query_device_lines(
         {"name": name, "colors": get_state_colours(values, "", name), **history}
         for (_, name), history in query_state_lines(snapshot, Series(held), period, chart["step"]).items()
     ]
-    return chart | {key: values[key] for key in ("name", "site") if key in values}
+    chart |= {key: values[key] for key in ("name", "site") if key in values}
+    if decode_device_name(device):
+        chart["name"] = label_device(device, values.get("name"))
+    return chart
 
 
 def describe_selection(
