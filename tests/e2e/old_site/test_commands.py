@@ -40,6 +40,7 @@ WRITING = {
     "ca": "init serve issue revoke rotate",
     "config": "set unset",
     "controller": "run",
+    "controls": "set",
     "dashboards": "import",
     "dead-letters": "discard replay",
     "deployments": "rollback pause resume remove",

@@ -139,8 +139,10 @@ def test_customer_whose_devices_are_back_is_told_once_while_the_bus_alarm_lasts(
     acknowledge_alarm(market.lake, 1, "anna", now=read_utc(market.clock))
     market.report(40, "gw~elm")
     market.report(40, "gw~elm", *meters)
+    # The restart is a crash, after which a lamp whose alarm is still open is switched on again.
+    assert market.texts.pop("lamp") == (["ON", "ON", "OFF"] if is_restarted else ["ON", "OFF"])
     counts = {name: len(texts) for name, texts in market.texts.items()}
-    assert counts == {"operator": 3, "oak": 3, "elm": 2, "elm-chat": 2, "elm-lamp": 2, "lamp": 2}
+    assert counts == {"operator": 3, "oak": 3, "elm": 2, "elm-chat": 2, "elm-lamp": 2}
     assert market.texts["oak"][-1] == "Over: gw~oak-0, gw~oak-1, gw~oak-2 and 2 more: silent"
 
 
