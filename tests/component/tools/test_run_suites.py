@@ -27,7 +27,7 @@ def run(folder, tree, seed=0, names=("first", "second", "third")):
     (folder / "ran").write_text("")
     parts = [make_part(folder, name) for name in names]
     passed = run_parts(parts, Results(folder / "cache", Tree(tree, {}), seed), jobs=1)
-    return passed, (folder / "ran").read_text().split()
+    return passed, (folder / "ran").read_text().splitlines()
 
 
 def test_failed_part_shows_its_output_and_alone_runs_again(tmp_path, capsys):
