@@ -16,7 +16,8 @@ from edgewater_server.status.reader import observe_services
 
 __all__ = ["LiveDevices"]
 
-_SEEN_BEFORE_S = 0.5
+_SEEN_BEFORE_S = 1.5
+"""A message waits in the mapping's batch, by default for half a second, before the log dates its arrival."""
 _LISTED_AFTER_S = 5.0
 """A mapping's list has a sign of life this long after the message has arrived."""
 
@@ -32,8 +33,8 @@ class LiveDevices:
     def forget(self) -> None:
         self._lists = None
 
-    def was_heard(self, device: str, arrived_s: float) -> bool | None:
-        """Return whether `device` has given a sign of life at that wall time or since, or None if it is too early."""
+    def was_heard(self, device: str, measured_s: float, arrived_s: float) -> bool | None:
+        """Return whether `device` has given a sign of life with a reading or since, or None if it is too early."""
         if self._lists is None:
             self._lists = self._read_lists()
         if self._mapped_until_s is None:
@@ -41,7 +42,7 @@ class LiveDevices:
 
         entries = [listed.entries[device] for listed in self._lists if device in listed.entries]
         for entry in entries:
-            is_recent = (entry.get("seen_at") or 0.0) >= arrived_s - _SEEN_BEFORE_S
+            is_recent = (entry.get("seen_at") or 0.0) >= min(measured_s, arrived_s) - _SEEN_BEFORE_S
             if not entry.get("indirect") and (is_recent or not entry.get("mapping")):
                 return True
         if self._mapped_until_s < arrived_s + _LISTED_AFTER_S:

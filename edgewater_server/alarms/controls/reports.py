@@ -216,7 +216,8 @@ class ReportReader:
             # A repetition changes nothing unless it is the first report since an attempt, so it needs no check.
             is_repeat = accepted and accepted.value == newest.value and accepted.received_us > self._since_us[series]
             # The list of devices may never catch up with the newest reading of a device that reports often.
-            is_live = True if is_repeat else self._live_devices.was_heard(series[0], first.received_us / 1e6)
+            times_s = first.measured_us / 1e6, first.received_us / 1e6
+            is_live = True if is_repeat else self._live_devices.was_heard(series[0], *times_s)
             if is_live:
                 self._accepted[series] = newest
             if is_live or (is_live is False and first is newest):
