@@ -34,7 +34,7 @@ class LiveDevices:
         self._lists = None
 
     def was_heard(self, device: str, measured_s: float, arrived_s: float) -> bool | None:
-        """Return whether `device` has given a sign of life with a reading or since, or None if it is too early."""
+        """Return whether `device` was heard at or after a reading's time, or None if it is too early to tell."""
         if self._lists is None:
             self._lists = self._read_lists()
         if self._mapped_until_s is None:

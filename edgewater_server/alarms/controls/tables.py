@@ -86,7 +86,7 @@ class Verdict(StrEnum):
 
 
 class Declaration(msgspec.Struct, frozen=True, kw_only=True):
-    """What the console and the command need to know of a control. `range` is None for a switch."""
+    """The settings of a control that the console and the command need. `range` is None for a switch."""
 
     name: str
     device: str

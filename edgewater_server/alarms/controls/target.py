@@ -36,7 +36,7 @@ class Round:
     unconfirmed: tuple[Value, ...] = ()
     """The earlier values that were sent and never confirmed, so that their reports may still be on their way."""
     value: Value | None = None
-    """What its attempts have sent."""
+    """The value that the attempts of this round have sent."""
     attempts: int = 0
     sent_s: float = -math.inf
     due_s: float = -math.inf
