@@ -61,9 +61,10 @@ def label_rows(rows: pa.Table, key: Sequence[str], time: str, ties: Sequence[str
     """Return `rows` with KEY, TIME and HASH, sorted by key, time and the columns `ties`."""
     # Null values do not count for the hash, and each column adds to the cost of planning.
     hashed = [name for name in rows.column_names if name == time or rows[name].null_count < rows.num_rows]
-    labels = evaluate_expressions(rows, [name_key(map(quote_identifier, key)), finish_hash(hash_columns(hashed))])
+    expressions = {name_key(map(quote_identifier, key)): pa.string(), finish_hash(hash_columns(hashed)): pa.int64()}
+    keys, hashes = evaluate_expressions(rows, expressions)
 
-    rows = rows.append_column(KEY, labels[0])
+    rows = rows.append_column(KEY, keys)
     rows = rows.append_column(TIME, rows[time].cast(pa.int64()))
-    rows = rows.append_column(HASH, labels[1])
+    rows = rows.append_column(HASH, hashes)
     return rows.sort_by([(pc.field(name), "ascending") for name in (KEY, TIME, *ties)])

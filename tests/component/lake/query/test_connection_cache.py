@@ -21,6 +21,7 @@ from edgewater.errors import RejectError
 from lake.query import connection_cache
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
 from lake.query.instance_setup import configure_instance
+from lake.query.macros.definitions import MACRO_NAMES, MACROS, get_macro_name
 from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.stores import spill
 from lake.tables.delta_files import read_file_list
@@ -76,20 +77,33 @@ def test_queries_on_the_same_tables_and_limits_share_an_instance_across_commits(
     assert made == ["duckdb"] * 3
 
 
-def test_checked_queries_create_each_macro_when_it_is_first_named(here: lake.Lake, made: list[str]) -> None:
-    def run(sql: str, *views: Relation) -> list[object]:
-        relations = [here.snapshot().relation("readings"), *views]
-        return run_query(relations, sql, is_checked=True).arrow().column(0).to_pylist()
-
-    macros = "SELECT function_name FROM duckdb_functions() WHERE database_name = 'memory' ORDER BY ALL"
-    assert run(macros) == []
-
+@pytest.mark.parametrize("is_checked", [False, True])
+@pytest.mark.parametrize("timezone", ["UTC", "Europe/Madrid"])
+def test_cached_instance_creates_each_macro_when_it_is_first_named(
+    here: lake.Lake, made: list[str], is_checked: bool, timezone: str
+) -> None:
     view = Relation("v", (), None, select="FROM hop(readings, INTERVAL 1 MINUTE, INTERVAL 2 MINUTE)", job="job")
+    relations = [here.snapshot().relation("readings"), view]
+
+    def run(sql: str) -> list[object]:
+        limits = QueryLimits(timezone=timezone)
+        return run_query(relations, sql, None, limits, keep=True, is_checked=is_checked).arrow().column(0).to_pylist()
+
     for _ in range(2):
-        assert run("SELECT APPROX_PERCENTILE /* median */ (7, 0.5)") == [7]
-        assert run("SELECT count(*) FROM v", view) == [20]
-    assert run(macros) == ["approx_percentile", "hop"]
+        assert run("SELECT APPROX_PERCENTILE /* median */ (7, 0.5) FROM v") == [7]
+        assert run("""SELECT count(*) FROM "Session"(v, INTERVAL 1 HOUR, device)""") == [20]
     assert made.count("duckdb") == 1
+    assert [entry.macros for entry in connection_cache._cached_databases] == [{"approx_percentile", "hop", "session"}]
+
+
+def test_listing_of_functions_has_all_macros(here: lake.Lake) -> None:
+    listed = here.query("SELECT function_name FROM duckdb_functions() WHERE database_name = 'memory'").arrow()
+    assert sorted(listed.column(0).to_pylist()) == sorted(MACRO_NAMES)
+
+
+def test_no_macro_needs_another_one_that_a_query_may_not_have_named() -> None:
+    for macro in MACROS:
+        assert [name for name in MACRO_NAMES if name in macro.lower()] == [get_macro_name(macro)]
 
 
 def test_query_with_a_table_function_gets_a_new_instance_after_a_commit(here: lake.Lake, made: list[str]) -> None:

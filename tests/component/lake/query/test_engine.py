@@ -242,6 +242,7 @@ def test_sql_error_is_one_clear_message(snapshot: lake.Snapshot) -> None:
             ["there is no column my device; text is written in single quotes", "LINE 1: "]),
         ("SELEC 1", ['syntax error at or near "SELEC"', "LINE 1: SELEC 1", "        ^^^^^"]),
         ("SELECT cuont(*) FROM readings", ["there is no function cuont; did you mean count?", "LINE 1: "]),
+        ("FROM Resampel(readings, '1 min')", ["did you mean resample?"]),
         ("SELECT name::INT FROM readings", ["Could not convert string 'a' to INT32"]),
         ("SELECT * FROM add_parquet_key('a', 'b')", ["there is no function add_parquet_key"]),
         ("SELECT device, count(*) FROM readings", ["must appear in the GROUP BY clause", "LINE 1: "]),

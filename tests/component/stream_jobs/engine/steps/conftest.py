@@ -30,7 +30,7 @@ def input_queries(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         queries.append(sql)
         return query(source, sql, **tables)
 
-    def record_expressions(rows: Any, expressions: list[str]) -> Any:
+    def record_expressions(rows: Any, expressions: dict[str, Any]) -> Any:
         queries.append(", ".join(expressions))
         return evaluate_expressions(rows, expressions)
 

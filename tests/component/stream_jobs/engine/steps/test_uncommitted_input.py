@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import random
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
+import pyarrow as pa
 import pytest
 
 from edgewater.protocol.time_units import datetime_to_us
+from lake.query.connection_cache import close_cached_databases
 from lake.query.engine import QueryLimits
 from lake.transaction_log.regions import AFTER_ALL, Span
 from stream_jobs.engine.steps.protocol import StepDescription
+from stream_jobs.engine.steps.row_labels import HASH, KEY
 from stream_jobs.engine.steps.step_input import StepInput
+from stream_jobs.engine.steps.uncommitted_input import label_rows
 from tests.support.data.keyed_steps import FIRST, StepHarness, rows_of
 
 
@@ -46,3 +50,15 @@ def test_newest_rows_equal_those_of_a_query(
     rows = read(has_few_new_rows=True)
     assert any("readings" in sql for sql in input_queries) == needs_query
     assert rows == read(has_few_new_rows=False) != []
+
+
+@pytest.mark.parametrize("count", [0, 1, 1000, 1001])
+def test_few_and_many_rows_get_the_key_and_the_hash_that_earlier_releases_stored(count: int) -> None:
+    row = {"device": 'é"', "ts": datetime(2026, 1, 1, tzinfo=UTC), "value": 1.5, "text": None}
+    rows = pa.Table.from_pylist([row] * 1001).slice(0, count)
+
+    for _ in range(2):
+        labelled = label_rows(rows, ["device", "value"], "ts", [])
+        assert labelled[KEY] == pa.chunked_array([['["é\\"",1.5]'] * count], pa.string())
+        assert labelled[HASH] == pa.chunked_array([[4412729057524014723] * count], pa.int64())
+        close_cached_databases()  # The parsed statement outlives the instance.
