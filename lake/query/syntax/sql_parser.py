@@ -21,7 +21,10 @@ __all__ = [
     "parse_current_query",
     "parse_sql",
     "parse_sql_to_json",
+    "parse_statement",
 ]
+
+_PARSED_STATEMENTS_MAX = 32
 
 
 def parse_sql_to_json(sql: str) -> str:
@@ -42,6 +45,15 @@ def parse_sql(sql: str) -> dict[str, Any]:
     except (duckdb.Error, RecursionError) as error:
         return {"error": True, "error_message": str(error)}
     return tree
+
+
+@lru_cache(_PARSED_STATEMENTS_MAX)
+def parse_statement(sql: str) -> duckdb.Statement:
+    """Parse one of Edgewater's own statements, so that any connection can run it without parsing it again."""
+    with open_shared_cursor("parser", lambda: duckdb.connect(":memory:")) as connection:
+        statements: list[duckdb.Statement] = connection.extract_statements(sql)
+    [statement] = statements
+    return statement
 
 
 def list_reserved_words() -> list[str]:
