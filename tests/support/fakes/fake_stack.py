@@ -57,7 +57,7 @@ class FakeStack:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         options: dict[str, Any] = {"lifespan": "off", "log_config": None, "ws": "none", "timeout_graceful_shutdown": 1}
-        self._server = uvicorn.Server(uvicorn.Config(self.console.app, **options))
+        self._server = uvicorn.Server(uvicorn.Config(self.console.app, http="h11", **options))
         self._threads = [
             threading.Thread(target=self._play, daemon=True),
             threading.Thread(target=self._server.run, args=([self._listener],), daemon=True),
