@@ -37,7 +37,9 @@ IMPORTERS_MAX = {
     "urllib3": {"edgewater_server": 1},
     # The extra `console`: its pages, and its addresses for other programs.
     "starlette": {"edgewater_server": 2},
-    "uvicorn": {"edgewater_server": 1, "stream_jobs": 1},
+    "uvicorn": {"edgewater_server": 1, "stream_jobs": 2},
+    # HTTP mappings. The other servers parse with h11.
+    "httptools": {"stream_jobs": 1},
     # The extra `http`: loaded by the process of a WSGI app only.
     "waitress": {"edge_agent": 1},
 }

@@ -160,7 +160,7 @@ def test_no_module_imports_a_private_name_of_a_library() -> None:
 
 
 @pytest.mark.parametrize(
-    "distribution", ["duckdb", "faust-streaming", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
+    "distribution", ["duckdb", "faust-streaming", "httptools", "kafka-python", "paho-mqtt", "uvicorn", "waitress"]
 )
 def test_version_bound_admits_the_tested_version_and_no_later_minor_version(distribution: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]

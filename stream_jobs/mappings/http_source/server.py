@@ -1,4 +1,4 @@
-"""Serve HTTP with uvicorn, in a thread of the mapping process. This is the only module here that imports uvicorn.
+"""Serve HTTP with uvicorn, in a thread of the mapping process.
 
 Limits: beyond KEPT_CONNECTIONS_MAX, a connection is closed after its response. Beyond CONNECTIONS_MAX, requests get
 503. Beyond SOCKETS_MAX, which includes TLS handshakes, new connections are closed at once. A connection is closed if it
@@ -16,12 +16,12 @@ from collections.abc import Callable
 from typing import Any
 
 import uvicorn
-from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from edgewater.errors import StopError
 from edgewater.system.network.listen_addresses import format_host_port
 
 from .app import HttpApp, Receive, Response
+from .protocol import BoundedProtocol
 from .relay import ConnectionRelay
 
 __all__ = ["HttpServer"]
@@ -62,8 +62,8 @@ class _BoundedListener(socket.socket):
         return connection, address
 
 
-class _TimedProtocol(H11Protocol):
-    """uvicorn's HTTP/1.1 protocol, with a deadline between requests. uvicorn's own timer stops at the first byte."""
+class _TimedProtocol(BoundedProtocol):
+    """Closes a connection that misses the deadline between requests. uvicorn's own timer stops at the first byte."""
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -116,7 +116,6 @@ class HttpServer:
             access_log=False,  # The query string may have a token.
             server_header=False,
             proxy_headers=False,
-            timeout_keep_alive=IDLE_S,
             timeout_graceful_shutdown=_STOP_TIMEOUT_S,
         )
         config.load()

@@ -52,6 +52,7 @@ _REPLACED_MARGIN_S = 600.0
 """How much longer than a body may take a replaced handler is kept, in case the HTTP thread is held up."""
 _REASONS_MAX = 5
 """The number of bad lines that a response names."""
+_LIBRARY_EXTRAS = {"uvicorn": "console", "httptools": "stream"}
 
 
 class HttpSource(MappingSource):
@@ -59,8 +60,9 @@ class HttpSource(MappingSource):
 
     def __init__(self, context: SourceContext, mappings: Sequence[Mapping]) -> None:
         """Open the port. Raise SettingsError if the settings are invalid, and StopError if the port is in use."""
-        if importlib.util.find_spec("uvicorn") is None:
-            raise SettingsError(f"a mapping with http_token needs uvicorn: {advise_install('console')}")
+        for library, extra in _LIBRARY_EXTRAS.items():
+            if importlib.util.find_spec(library) is None:
+                raise SettingsError(f"a mapping with http_token needs {library}: {advise_install(extra)}")
         from .server import HttpServer
 
         super().__init__(context)

@@ -25,7 +25,7 @@ from urllib3 import Retry
 
 from edgewater.cli.main import main
 from stream_jobs.mappings.decoding.partial_letters import decode_partial_payload
-from stream_jobs.mappings.http_source import app, server
+from stream_jobs.mappings.http_source import app, protocol, server
 from tests.support.required import requires
 from tests.support.services.http import HttpCaller
 from tests.support.services.http_mappings import TOKENS, read_log, serve_http_mappings
@@ -243,6 +243,35 @@ def test_connections_are_bounded_in_number_and_time(serve, monkeypatch):
     monkeypatch.setattr(server, "IDLE_S", 0.2)
     with socket.create_connection(("127.0.0.1", mappings.port), DEADLINE_S) as idle:
         assert idle.recv(1) == b""
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        b"POST /write HTTP/1.1\r\nSlow: ",
+        b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\nPOST /write HTTP/1.1\r\nSlow: ",
+        format_head("/write", 10**6, token="wrong"),
+    ],
+    ids=["first head", "second head", "refused body"],
+)
+def test_connection_that_keeps_sending_a_head_or_a_refused_body_is_closed(serve, monkeypatch, start):
+    monkeypatch.setattr(server, "IDLE_S", 0.2)
+    monkeypatch.setattr(protocol, "HEAD_BYTES_MAX", 10**6)
+    with socket.create_connection(("127.0.0.1", serve().port), DEADLINE_S) as slow:
+        slow.sendall(start)
+        with pytest.raises(ConnectionError):
+            until(lambda: slow.sendall(b"a"))
+
+
+def test_pipelined_requests_with_an_upgrade_and_with_chunks_are_stored(serve, embedded_log):
+    first, second = make_lines("a", 2).encode().split(b"\n")
+    head = f"POST /write HTTP/1.1\r\nHost: x\r\nAuthorization: Token {TOKEN}\r\n".encode()
+    upgrade = b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: %d\r\n\r\n%b" % (len(first), first)
+    chunks = b"Connection: close\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n" % (len(second), second)
+    with socket.create_connection(("127.0.0.1", serve().port), DEADLINE_S) as client, client.makefile("rb") as answers:
+        client.sendall(head + upgrade + head + chunks + b"Content-Encoding: gzip\r\n\r\n")
+        assert answers.read().count(b"HTTP/1.1 204") == 2
+    assert read_log(embedded_log.bootstrap_servers)[0] == expect_rows("a", 2)
 
 
 def test_retrying_client_and_an_outage_of_the_log_give_each_row_once(serve, embedded_log, monkeypatch):

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from edgewater.errors import SettingsError
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.wire import decode_columns
 from edgewater.system.clock import ManualClock
@@ -347,3 +349,10 @@ def test_offline_request_ends_a_named_reading(harness):
     harness.call("plugs", b'{"power": 9}', "/heater")
     harness.call("plugs", b"false", "/heater/online")
     assert [*harness.rows] == [("heater", "power", 9), ("heater", "online", 0), ("heater", "power", "unavailable")]
+
+
+@pytest.mark.parametrize(("library", "extra"), [("uvicorn", "console"), ("httptools", "stream")])
+def test_missing_library_is_named_with_its_extra(tmp_path, monkeypatch, library, extra):
+    monkeypatch.setitem(sys.modules, library, None)
+    with pytest.raises(SettingsError, match=rf"needs {library}: .*\[{extra}\]"):
+        source.HttpSource(None, [])
