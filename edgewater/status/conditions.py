@@ -17,7 +17,7 @@ LOSS_REPORT_S = 3600.0
 
 _SHARED_KINDS = ("control", "damage", "deployment", "device", "disk", "host", "link", "receiver", "table")
 """Such a condition stays the same when another service takes over reporting it."""
-_PROCESS_KINDS = ("alert", "client", "loss", "thread")
+_PROCESS_KINDS = ("alert", "client", "loss", "maintenance", "thread")
 """Two services that have such a warning mean different things."""
 
 

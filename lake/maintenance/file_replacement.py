@@ -13,12 +13,14 @@ from dataclasses import dataclass, field
 
 from edgewater.errors import FencedError, RejectError, RetryError
 from edgewater.limits import MIB
+from edgewater.status.notices import Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from lake.compaction.compaction_plan import FileStats
 from lake.compaction.file_merging import MergeInput, write_merged_file
 from lake.damage.reports import report_damage
+from lake.maintenance.file_ownership import FileOwnership
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.table_cache import CachedTable, TableCache
 from lake.snapshots.progress import ProgressStore
@@ -27,6 +29,7 @@ from lake.stores.storage import Storage
 from lake.tables.file_checksums import DamagedFileError
 from lake.tables.staging import PositionUpdate, stage
 from lake.transaction_log.coordinator import Coordinator
+from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
 
 __all__ = ["SUSPENSION_S_MAX", "MaintenanceContext", "MaintenancePolicy"]
@@ -34,6 +37,9 @@ __all__ = ["SUSPENSION_S_MAX", "MaintenanceContext", "MaintenancePolicy"]
 SUSPENSION_S_MAX = 3600.0
 
 _FIRST_SUSPENSION_S = 60.0
+_TRANSIENT_FAILURES_MAX = 2
+_RETRY_WINDOW_S = 600.0
+"""If a table is not tried again this long after its suspension, another process has done the work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,10 +57,12 @@ class MaintenancePolicy:
 
 @dataclass(slots=True)
 class _Suspension:
-    """Maintenance skips a table until `until_s` after a failure."""
+    """Maintenance skips a table until `until_s` after a failure. `error` is the last of `failures` in a row."""
 
     backoff: Backoff = field(default_factory=lambda: Backoff(_FIRST_SUSPENSION_S, SUSPENSION_S_MAX))
     until_s: float = 0.0
+    failures: int = 0
+    error: str = ""
 
 
 class MaintenanceContext:
@@ -74,8 +82,24 @@ class MaintenanceContext:
         self.policy = policy
         self.report = report
         self.tables = TableCache(storage, coordinator, clock)
+        self.ownership = FileOwnership(clock)
         self.unstored_damage: set[str] = set()
         self._suspensions: dict[str, _Suspension] = {}
+
+    def may_work_on(self, table: str, files: Sequence[FileStats]) -> bool:
+        """Return True if `files` are still in the table, and if this process is the leader, it holds the lease."""
+        if self.report.elected and not self.coordinator.try_acquire_lease():
+            return False
+
+        def are_live(log_state: LogState) -> bool:
+            return all(file.path in log_state.tables[table].files for file in files)
+
+        # Acquiring the lease has brought the polled state up to date.
+        read_state = self.coordinator.poll_state if self.report.elected else self.coordinator.read_state
+        if read_state(are_live):
+            return True
+        self.tables.invalidate(table)
+        return False
 
     def is_suspended(self, view: CachedTable) -> bool:
         """Return True if the table is being skipped after a failure."""
@@ -88,14 +112,35 @@ class MaintenanceContext:
         try:
             yield
         except DamagedFileError as error:
-            self.note_damage(error)  # Maintenance continues with the table's other files.
-            raise
-        except (RejectError, RetryError):
+            if self.note_damage_if_live(view.name, error):
+                raise  # Maintenance continues with the table's other files.
+            raise RetryError(f"table {view.name}: another transaction has removed {error.path} meanwhile") from None
+        except (RejectError, RetryError) as error:
             suspension = self._suspensions.setdefault(view.name, _Suspension())
             suspension.until_s = self.clock.monotonic_s() + suspension.backoff.next_s()
+            suspension.failures += 1
+            suspension.error = str(error)
             raise
-        if view.name in self._suspensions:
-            self._suspensions[view.name].backoff.reset()
+        self._suspensions.pop(view.name, None)
+
+    def list_failure_notices(self) -> list[Notice]:
+        """Return an alert for each table whose files this process keeps failing to rewrite."""
+        now_s = self.clock.monotonic_s()
+        notices = []
+        for name, suspension in self._suspensions.items():
+            if suspension.failures > _TRANSIENT_FAILURES_MAX and now_s < suspension.until_s + _RETRY_WINDOW_S:
+                text = f"maintenance of the table {name} keeps failing: {suspension.error}"
+                notices.append(Notice(level="alert", kind="maintenance", name=f"table {name}", text=text))
+        return notices
+
+    def note_damage_if_live(self, table: str, error: DamagedFileError) -> bool:
+        """Call `note_damage()` and return True, unless the file has left the table, so that vacuum may delete it."""
+        name = error.path.rpartition("/")[2]
+        if self.coordinator.read_state(lambda log_state: name in log_state.tables[table].files):
+            self.note_damage(error)
+            return True
+        self.tables.invalidate(table)
+        return False
 
     def note_damage(self, error: DamagedFileError) -> None:
         """Report a damaged file, and leave it out of compaction until it is repaired."""
@@ -158,6 +203,7 @@ class MaintenanceContext:
         )
         updates = stage(self.storage, staging, {}, {}, links, {}).decision.links if links else ()
         self.tables.invalidate(table)
+        self.ownership.forget_files(table, removes)
         try:
             number = self.coordinator.commit(Decision(staging, {table: change}, updates, note))
         except FencedError:

@@ -27,7 +27,7 @@ class MaintenanceReport:
     """Counters since the process started.
 
     `last_merge_us` is in microseconds since 1970, or 0 before the first merge. Likewise, `caught_up_us` is the start
-    of the latest step that found nothing to do.
+    of the latest step that found nothing to do. It is 0 again when the process becomes the leader.
     """
 
     elected: bool = False
@@ -46,6 +46,8 @@ class MaintenanceReport:
     last_error: str = ""
     notices: list[Notice] = field(default_factory=list)
     """The jobs for which retention waits."""
+    failures: list[Notice] = field(default_factory=list)
+    """The tables whose files this process keeps failing to rewrite."""
     damage: Mapping[str, str] = field(default_factory=dict)
     """The problem of each damaged file, by its path. It is replaced, never changed, because other threads read it."""
 

@@ -31,7 +31,7 @@ SHRINKAGE_MIN = 4
 
 
 class SummaryWriter:
-    """Summarizes one file at a time, newest first. It is not thread-safe."""
+    """Summarizes this process's files one at a time, newest first. It is not thread-safe."""
 
     def __init__(self, context: MaintenanceContext) -> None:
         self._context = context
@@ -46,14 +46,14 @@ class SummaryWriter:
         context = self._context
         for table in filter(None, map(context.tables.get_table, SUMMARIZED_TABLES)):
             file = self._choose_file(table)
-            if file is None or not context.coordinator.try_acquire_lease():
+            if file is None or not context.may_work_on(table.name, [file]):
                 continue
             self._due_s[table.name][file.path] = context.clock.monotonic_s() + SUSPENSION_S_MAX
             try:
                 description = self._summarize(table, file)
             except (RejectError, OSError, pa.ArrowException) as error:
                 if isinstance(error, DamagedFileError):
-                    context.note_damage(error)
+                    context.note_damage_if_live(table.name, error)
                 # Queries do not depend on the summary, so this must not stop other maintenance.
                 return f"{table.name}: cannot summarize {file.path}: {error}"
             self._due_s[table.name][file.path] = math.inf
@@ -61,7 +61,8 @@ class SummaryWriter:
         return None
 
     def _choose_file(self, table: CachedTable) -> FileStats | None:
-        large = {file.path: file for file in table.files if file.rows >= ROWS_MIN}
+        own_files = self._context.ownership.select_files(table)
+        large = {file.path: file for file in own_files if file.rows >= ROWS_MIN}
         previous_due_s = self._due_s.get(table.name, {})
         now_s = self._context.clock.monotonic_s()
         due_s = self._due_s[table.name] = {name: previous_due_s.get(name, now_s) for name in large}

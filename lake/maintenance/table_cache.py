@@ -4,12 +4,12 @@ The published files are those in the latest snapshot that readers see. A cached 
 table by the time it is used. A commit that replaces it is then rejected.
 
 Limits: memory holds one entry per file. A changed table is reloaded after `RELOAD_COMMITS` commits or
-`RELOAD_INTERVAL_S`.
+`RELOAD_INTERVAL_S`. A worker that is not the leader counts only the commits that have added files of its own.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -46,6 +46,10 @@ class CachedTable:
     has_skipping_columns: bool = True
 
 
+PathSelector = Callable[[str, Iterable[str], CachedTable | None], set[str]]
+"""Selects among a table's live files. It gets the table's name, their paths, and what is cached of the table."""
+
+
 class TableCache:
     """The cached file lists of all tables in a lake."""
 
@@ -63,9 +67,30 @@ class TableCache:
         now_s = self._clock.monotonic_s()
         for name, version in self._coordinator.poll_state(_get_published_versions).items():
             cached = self._views.get(name)
-            if cached is None or _is_stale(cached, version, now_s):
+            if cached is None or _is_stale(cached, version - cached.version, now_s):
                 self._views[name] = self._load_table(name, version, now_s)
                 throttle()
+
+    def refresh_share(self, select_paths: PathSelector, throttle: Callable[[], None]) -> None:
+        """Like `refresh()`, but leave alone the tables in which `select_paths` finds no new files."""
+
+        def read_share(log_state: LogState) -> dict[str, tuple[int, set[str]]]:
+            return {
+                name: (version, select_paths(name, log_state.tables[name].files, self._views.get(name)))
+                for name, version in _get_published_versions(log_state).items()
+            }
+
+        now_s = self._clock.monotonic_s()
+        for name, (version, own_paths) in self._coordinator.poll_state(read_share).items():
+            if not own_paths:
+                continue
+            cached = self._views.get(name)
+            if cached is not None:
+                new_paths = own_paths - {file.path for file in cached.files}
+                if version == cached.version or not _is_stale(cached, len(new_paths), now_s):
+                    continue
+            self._views[name] = self._load_table(name, version, now_s)
+            throttle()
 
     def invalidate(self, name: str) -> None:
         """Drop the table `name` from the cache, because it is about to change."""
@@ -86,7 +111,7 @@ class TableCache:
         }
 
     def _load_table(self, name: str, version: int, now_s: float) -> CachedTable:
-        # Imported here because deltalake takes 20 MB, and only the elected worker gets this far.
+        # Imported here because deltalake takes 20 MB, and a worker may never have a table to load.
         from lake.tables.delta_files import has_skipping_columns, read_file_list
 
         listed = read_file_list(self._storage, paths.table_folder(name), version)
@@ -101,8 +126,7 @@ class TableCache:
         return CachedTable(name, columns, version, now_s, files, has_skipping_columns(listed))
 
 
-def _is_stale(view: CachedTable, version: int, now_s: float) -> bool:
-    commits = version - view.version
+def _is_stale(view: CachedTable, commits: int, now_s: float) -> bool:
     return commits >= RELOAD_COMMITS or (commits > 0 and now_s >= view.loaded_at_s + RELOAD_INTERVAL_S)
 
 

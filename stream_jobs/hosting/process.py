@@ -427,7 +427,7 @@ class _WorkerProcess:
         source.attach(sink)
 
         if settings.maintenance:
-            maintenance = self._start_maintenance(commits, group_lake, project, service.raise_alert)
+            maintenance = self._start_maintenance(commits, source, group_lake, project, service.raise_alert)
 
         if job.is_default:
             for watch in (views, stopped_jobs, clock_watch, project, self._make_copier(commits, service)):
@@ -453,7 +453,12 @@ class _WorkerProcess:
         return job
 
     def _start_maintenance(
-        self, commits: Commits, group_lake: GroupLake, project: ProjectWatch, raise_alert: Callable[[str], None]
+        self,
+        commits: Commits,
+        source: FaustSource,
+        group_lake: GroupLake,
+        project: ProjectWatch,
+        raise_alert: Callable[[str], None],
     ) -> MaintenanceThread:
         from stream_jobs.worker.log_trimming import LogTrimmer
         from stream_jobs.worker.maintenance_thread import MaintenanceThread
@@ -474,7 +479,7 @@ class _WorkerProcess:
             list_job_names=lambda: {entry.job: entry.job_name for entry in commits.snapshot(held=False).catalog},
         )
         maintenance = MaintenanceThread(
-            lambda: self._create_maintenance(commits, project),
+            lambda: self._create_maintenance(commits, source, project),
             settings.maintenance_share,
             SystemClock(),
             raise_alert,
@@ -487,8 +492,16 @@ class _WorkerProcess:
         self._closers.append(maintenance.close)
         return maintenance
 
-    def _create_maintenance(self, commits: Commits, project: ProjectWatch) -> Maintenance:
+    def _create_maintenance(self, commits: Commits, source: FaustSource, project: ProjectWatch) -> Maintenance:
         from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
+        from stream_jobs.jobs.job import DEFAULT_JOB
+
+        def get_slots() -> frozenset[int] | None:
+            if self._job.is_default:
+                return source.slots
+            # A job's workers have a group of their own, whose slots would overlap with those of the default job.
+            has_default_workers = any(job == DEFAULT_JOB for job, _ in commits.list_positions())
+            return frozenset() if has_default_workers else None
 
         verifies = commits.storage.options() is None or self._settings.verify_bucket
         return Maintenance(
@@ -497,4 +510,5 @@ class _WorkerProcess:
             self._stack_start.is_complete,
             verifies=verifies,
             has_valid_ages=project.has_first_retention,
+            get_slots=get_slots,
         )

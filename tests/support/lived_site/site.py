@@ -127,7 +127,7 @@ class LivedSite:
             status = self.read_status("worker")
             upkeep = status.get("upkeep", {})
             if "caught_up_us" in upkeep:
-                return upkeep["caught_up_us"] > stepped_s * 1e6
+                return upkeep["elected"] and upkeep["caught_up_us"] > stepped_s * 1e6
             return upkeep.get("elected", False) and status["at"] > stepped_s + _EARLIER_RELEASE_SETTLES_S
 
         try:

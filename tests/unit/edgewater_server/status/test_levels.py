@@ -13,7 +13,7 @@ import pytest
 from edgewater.errors import RetryError
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.status_file import StatusFile
-from edgewater.system.clock import SystemClock
+from edgewater.system.clock import ManualClock, SystemClock
 from edgewater_server.console.monitoring import status_poller
 from edgewater_server.console.monitoring.overview import build_overview
 from edgewater_server.console.monitoring.prometheus import format_metrics
@@ -110,8 +110,36 @@ def test_maintenance_that_keeps_failing_is_a_warning_until_it_works(monkeypatch:
     thread.start()
     try:
         (warning,) = report(worker={"notices": until(thread.list_notices)})["warnings"]
-        assert warning["text"] == "lake maintenance keeps failing: access denied"
+        assert warning["text"] == "worker: lake maintenance keeps failing: access denied"
         runner.step.side_effect = None
+        until(lambda: not thread.list_notices(), what="the recovery")
+    finally:
+        thread.close()
+
+
+def test_each_worker_whose_maintenance_is_behind_is_named_until_it_has_caught_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(maintenance_thread, "_IDLE_S", 0.001)
+    runner = Mock(report=MaintenanceReport())
+    runner.step = Mock(return_value="merged")
+    clock = ManualClock()
+    thread = maintenance_thread.MaintenanceThread(lambda: runner, 1.0, clock, Mock())
+    thread.start()
+    try:
+        until(lambda: runner.step.called, what="a step")
+        clock.advance(maintenance_thread.BUSY_S_MAX - 1)
+        assert thread.list_notices() == []
+
+        clock.advance(1)
+        status = {"kind": "worker", "notices": thread.list_notices()}
+        warnings = report(**{"worker": status, "worker-2": status})["warnings"]
+        assert sorted(warning["text"].partition(" for over")[0] for warning in warnings) == [
+            "worker-2: lake maintenance has not caught up",
+            "worker: lake maintenance has not caught up",
+        ]
+
+        runner.step.return_value = None
         until(lambda: not thread.list_notices(), what="the recovery")
     finally:
         thread.close()
