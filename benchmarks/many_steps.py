@@ -1,6 +1,7 @@
 """Measure what a pass of the engine costs with many `key=` steps, many columns of `wide`, and many keys.
 
     python benchmarks/many_steps.py [--runs 15] [--only steps|wide|keys]
+    python benchmarks/many_steps.py --only hashes --release 51d716c7
     python benchmarks/many_steps.py --quick
 
 steps   30 steps read the same new readings of 100 devices, in one job and in 30. A step returns a result either
@@ -9,14 +10,20 @@ wide    One message with 200 names arrives. The aim is that a step over `wide` c
         over `readings`.
 keys    A step with `idle=` and `forget=` has 1,000 or 100,000 keys. The aims are that a pass without rows costs the
         same with both, and that no key is left once the retention has passed them all.
+hashes  A step computes the keys and hashes of a few or many uncommitted rows. Processes of this code and of
+        `--release` take turns.
 
 A worker with little traffic leaves its rows uncommitted for minutes, and a busy one commits them, so both are measured.
-All times are medians in CPU time. The exit status is 1 if a step misses a row, or an ended key is left.
+All times are medians in CPU time. The exit status is 1 if a step misses a row, an ended key is left, or
+the release has other keys or hashes.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
+import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -34,9 +41,30 @@ from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import StepHarness, catch_up, expire
+from tests.support.services.released_wheels import unpacked_release
 
+ROOT = Path(__file__).resolve().parents[1]
 WARM_UP_PASSES = 2
 RETENTION = timedelta(hours=8)
+MEASURE_HASHES = """
+import json, statistics, sys, time, zlib
+import pyarrow as pa
+from stream_jobs.engine.steps.uncommitted_input import label_rows
+
+numbers = range(int(sys.argv[1]))
+rows = pa.table({
+    "ts": pa.array(numbers, pa.timestamp("us", "UTC")), "device": [f"d{number % 100}" for number in numbers],
+    "name": ["level"] * len(numbers), "value": [number / 2 for number in numbers],
+    "epoch": [1] * len(numbers), "seq": numbers, "row": [0] * len(numbers),
+})
+times_ms = []
+for _ in range(15):
+    started_s = time.process_time()
+    labelled = label_rows(rows, ["device"], "ts", ["seq"])
+    times_ms.append((time.process_time() - started_s) * 1000)
+peak_mb = int(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
+print(json.dumps([statistics.median(times_ms), peak_mb, zlib.crc32(repr(labelled.to_pydict()).encode())]))
+"""
 
 
 @contextmanager
@@ -181,10 +209,36 @@ def measure_keys(keys: int, runs: int) -> int:
     return left
 
 
+def time_hashes(source: Path, rows: int) -> tuple[float, float, int]:
+    """Return the CPU milliseconds, the peak MB and a checksum of the result, with the packages in `source`."""
+    command = [sys.executable, "-P", "-c", MEASURE_HASHES, str(rows)]
+    output = subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(source)})
+    cpu_ms, peak_mb, checksum = json.loads(output)
+    return cpu_ms, peak_mb, checksum
+
+
+def measure_hashes(release: str, row_counts: Sequence[int], runs: int) -> None:
+    print(row("rows to hash", "CPU ms", release, "ratio", "peak MB", release), row(*["---"] * 6), sep="\n")
+    for rows in row_counts:
+        current, released = [], []
+        for _ in range(runs):
+            current.append(time_hashes(ROOT, rows))
+            released.append(time_hashes(unpacked_release(release), rows))
+
+        current_ms, current_mb, checksum = map(median, zip(*current, strict=True))
+        released_ms, released_mb, released_checksum = map(median, zip(*released, strict=True))
+        if checksum != released_checksum:
+            sys.exit(f"WRONG: {release} gives {rows} rows other keys or hashes")
+        ratio = median(ours[0] / theirs[0] for ours, theirs in zip(current, released, strict=True))
+        print(row(rows, current_ms, released_ms, ratio, current_mb, released_mb), flush=True)
+    print()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=15)
-    parser.add_argument("--only", choices=("steps", "wide", "keys"))
+    parser.add_argument("--only", choices=("steps", "wide", "keys", "hashes"))
+    parser.add_argument("--release", default="51d716c7", help="the commit with which the hashes are compared")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     steps, devices, names, key_counts, runs = 30, 100, 200, [1000, 100_000], arguments.runs
@@ -196,6 +250,8 @@ def main() -> None:
         measure_steps(steps, devices, runs)
     if arguments.only in (None, "wide"):
         measure_wide(names, runs)
+    if arguments.only in (None, "hashes"):
+        measure_hashes(arguments.release, [10] if arguments.quick else [10, 1000, 50_000], runs)
     if arguments.only in (None, "keys"):
         print(row("keys", "idle pass, CPU ms", "pass with one row", "keys after the retention", "stored entries"))
         print(row(*["---"] * 5))
