@@ -9,6 +9,9 @@ its recovery store, and syncs its results to a file. Quix Streams has its state 
 sends its results to a topic, at least once.
 
 Each is measured from its start until all results are stored. CPU time includes its shutdown and the Kafka server.
+Each runs once on 5,000 messages and once on `--messages`. The difference gives the cost of a further message, and what
+remains of the small run is the cost of the start. The figures are medians of `--runs` such pairs.
+
 `--peers` names a Python interpreter with the other two (see `jobs.py`). The exit status is 1 if any results are wrong.
 """
 
@@ -26,6 +29,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from confluent_kafka import Consumer, TopicPartition
 
@@ -38,6 +42,7 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import until
 
+FEW_MESSAGES = 5000
 JOB = """
 from edgewater import Job
 
@@ -90,6 +95,11 @@ app.run(count=int(messages), collect=False)
 
 Outcome = tuple[float, Callable[[], list[float]]]
 """The seconds until the results were stored, and a function that reads them."""
+
+
+class Times(NamedTuple):
+    cpu_s: float
+    elapsed_s: float
 
 
 def run_edgewater(servers: str, folder: Path, messages: int) -> Outcome:
@@ -168,9 +178,9 @@ def read_cpu_s(log: EmbeddedLog) -> float:
     return children.ru_utime + children.ru_stime + usage(log.pid).cpu_s
 
 
-def measure(programs: dict[str, Callable[[str, Path, int], Outcome]], messages: int) -> dict[str, tuple[float, float]]:
-    """Return each program's messages per CPU second and per second."""
-    rates = {}
+def measure(programs: dict[str, Callable[[str, Path, int], Outcome]], messages: int) -> dict[str, Times]:
+    """Return the times that each program takes for a new topic with that many messages."""
+    times = {}
     expected = sum_expected_means(messages)
     with (
         tempfile.TemporaryDirectory(prefix="edgewater-bench-") as folder,
@@ -181,11 +191,11 @@ def measure(programs: dict[str, Callable[[str, Path, int], Outcome]], messages: 
             (Path(folder) / name).mkdir()
             before_s = read_cpu_s(log)
             seconds, read_means = run(log.bootstrap_servers, Path(folder) / name, messages)
-            rates[name] = (messages / (read_cpu_s(log) - before_s), messages / seconds)
+            times[name] = Times(read_cpu_s(log) - before_s, seconds)
             means = read_means()
             if len(means) != messages or not math.isclose(math.fsum(means), expected):
                 sys.exit(f"WRONG: {name} has {len(means)} results, whose sum is {math.fsum(means)} and not {expected}")
-    return rates
+    return times
 
 
 def main() -> None:
@@ -199,13 +209,24 @@ def main() -> None:
     if arguments.peers:
         programs["Bytewax"] = partial(run_bytewax, arguments.peers)
         programs["Quix Streams"] = partial(run_quix, arguments.peers)
-    runs = [measure(programs, 5000 if arguments.quick else arguments.messages) for _ in range(arguments.runs)]
-    rates = {name: [*map(median, zip(*(run[name] for run in runs), strict=True))] for name in programs}
-    our_cpu_rate, our_rate = rates["Edgewater"]
-    print(row("messages", "per CPU second", "Edgewater's ratio", "per second", "Edgewater's ratio"))
+    messages = 2 * FEW_MESSAGES if arguments.quick else arguments.messages
+    if messages <= FEW_MESSAGES:
+        parser.error(f"--messages must be more than {FEW_MESSAGES}")
+
+    figures: dict[str, list[tuple[float, ...]]] = {name: [] for name in programs}
+    for _ in range(arguments.runs):
+        small = measure(programs, FEW_MESSAGES)
+        large = measure(programs, messages)
+        for name in programs:
+            message_s = (large[name].cpu_s - small[name].cpu_s) / (messages - FEW_MESSAGES)
+            start_s = small[name].cpu_s - FEW_MESSAGES * message_s
+            rates = messages / large[name].cpu_s, messages / large[name].elapsed_s
+            figures[name].append((start_s, message_s * 1e6, *rates))
+
+    print(row("", "start, CPU s", "a further message, CPU µs", "in all, messages per CPU s", "messages/s"))
     print(row(*["---"] * 5))
-    for name, (cpu_rate, rate) in rates.items():
-        print(row(name, cpu_rate, our_cpu_rate / cpu_rate, rate, our_rate / rate))
+    for name, runs in figures.items():
+        print(row(name, *map(median, zip(*runs, strict=True))))
     print("\neach message has its result")
 
 
