@@ -22,6 +22,7 @@ __all__ = [
     "group_usage",
     "median",
     "percentile",
+    "print_table",
     "row",
     "run_measured",
     "usage",
@@ -162,6 +163,11 @@ def median(values: Iterable[float | None]) -> float:
 def row(*cells: object) -> str:
     """A row of a Markdown table: numbers with three significant digits, or whole from 1,000 on."""
     return "| " + " | ".join(_cell(cell) for cell in cells) + " |"
+
+
+def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    """Print a Markdown table, and an empty line after it."""
+    print(row(*header), row(*["---"] * len(header)), *(row(*cells) for cells in rows), "", sep="\n")
 
 
 def _cell(value: object) -> str:

@@ -23,6 +23,8 @@ BENCHMARKS = [
     ("devices.py", [], "each row of each device once, with its value"),
     ("small_devices.py", [], "each is there once"),
     ("steady_fleet.py", ["--idle", "--backlog"], "every message is acknowledged, and each reading is stored once"),
+    ("shared_maintenance.py", [], "each lake has the readings that were written"),
+    ("lasting_rate.py", [], "the lake has the readings that were sent"),
     ("many_bridges.py", [], "each reading is in the lake once"),
     ("stateful_steps.py", [], "each key and each result is there"),
     ("stored_steps.py", [], "each row has its score"),

@@ -1,0 +1,120 @@
+"""Generate the readings of a fleet whose devices each send ten readings once a minute, and check a lake against them.
+
+Messages are numbered from 0 in the order of their times, and everything in a message follows from its number. Each
+series has one reading a minute, so `readings_1m` has as many rows as `readings`.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+import lake
+from lake.commits import open_commits
+from lake.tables.aggregate import partials_from
+from lake.user_transactions.minute_switch import MinuteSwitch
+
+__all__ = ["NAMES", "Integers", "SlowFleet"]
+
+NAMES = ("battery", "co2", "current", "flow", "humidity", "level", "power", "pressure", "temperature", "voltage")
+_START_MS = 1_767_225_600_000
+_MINUTE_MS = 60_000
+_DAY_MS = 86_400_000
+_EPOCH = 813_000_000_000_000_001
+_MESSAGES_AT_ONCE = 100_000
+_TIMESTAMP = pa.timestamp("us", tz="UTC")
+_SUMS = "SELECT device, {count}::BIGINT, sum(round({value} * 10))::BIGINT FROM {table} GROUP BY device ORDER BY device"
+_CHECKS = {
+    "readings": _SUMS.format(count="count(*)", value="value", table="readings"),
+    "readings_1m": _SUMS.format(count='sum("count")', value='"sum"', table="readings_1m"),
+    "readings_1h": _SUMS.format(count='sum("count")', value='"sum"', table="readings_1h"),
+}
+
+Integers = npt.NDArray[np.int64]
+
+
+def _scramble(numbers: Integers) -> Integers:
+    """Return a number that looks random for each number."""
+    mixed = numbers.astype(np.uint64) * np.uint64(0x9E37_79B9_7F4A_7C15)
+    mixed = (mixed ^ (mixed >> np.uint64(31))) * np.uint64(0xBF58_476D_1CE4_E5B9)
+    return (mixed >> np.uint64(33)).astype(np.int64)
+
+
+@dataclass(frozen=True)
+class SlowFleet:
+    """The devices take turns to send, evenly spread over each minute."""
+
+    devices: int
+
+    @cached_property
+    def device_names(self) -> list[str]:
+        return [f"device-{number:07}" for number in range(self.devices)]
+
+    @cached_property
+    def _device_array(self) -> pa.Array:
+        return pa.array(self.device_names)
+
+    def compute_times_ms(self, messages: Integers) -> Integers:
+        """Return the Unix time of each message."""
+        return _START_MS + messages * _MINUTE_MS // self.devices + _scramble(messages) % 200
+
+    def compute_values(self, messages: Integers) -> npt.NDArray[np.float64]:
+        """Return a row of values for each message. They have one decimal, and follow the time of day with noise."""
+        places = np.arange(len(NAMES))
+        daily_wave = np.sin(self.compute_times_ms(messages) * (math.tau / _DAY_MS) + messages % self.devices)
+        noise = _scramble(messages[:, None] * len(NAMES) + places) % 20 / 10
+        return np.round((20 + 5 * daily_wave[:, None]) * (places + 1) + noise, 1)
+
+    def _build_rows(self, messages: Integers) -> pa.Table:
+        """Return the rows that a worker would write to `readings` for these messages."""
+        minute, device = np.divmod(np.repeat(messages, len(NAMES)), self.devices)
+        sent_ms = self.compute_times_ms(messages)
+        received_ms = sent_ms + 2 + _scramble(sent_ms) % 500
+        place = np.tile(np.arange(len(NAMES), dtype=np.int32), len(messages))
+        return pa.table(
+            {
+                "ts": pa.array(np.repeat(sent_ms * 1000, len(NAMES)), _TIMESTAMP),
+                "name": pa.DictionaryArray.from_arrays(place, NAMES),
+                "value": self.compute_values(messages).ravel(),
+                "device": self._device_array.take(device).dictionary_encode(),
+                "epoch": _EPOCH + device,
+                "seq": minute + 1,
+                "row": place,
+                "function": pa.DictionaryArray.from_arrays(np.zeros_like(place), ["sensors"]),
+                "received_at": pa.array(np.repeat(received_ms * 1000, len(NAMES)), _TIMESTAMP),
+            }
+        )
+
+    def build_appends(self, messages: Integers, *, has_minutes: bool) -> dict[str, pa.Table]:
+        """Return a worker's transaction for these messages. Without `has_minutes`, `readings_1m` is a view."""
+        rows = self._build_rows(messages)
+        return {"readings": rows, "readings_1m": partials_from(rows)} if has_minutes else {"readings": rows}
+
+    def write_history(self, directory: Path, messages: int, *, has_minutes: bool) -> None:
+        """Create a lake that has the first `messages` messages in one file for each table, and needs no maintenance."""
+        with open_commits(directory, create=True) as commits:
+            if not has_minutes:
+                MinuteSwitch(commits).switch(to_view=True)
+            commits.write(self.build_appends(np.arange(messages), has_minutes=has_minutes))
+            lake.Lake(commits).maintain()
+
+    def check(self, directory: Path, messages: int) -> None:
+        """Exit unless readings, minutes and hours have each device's count and sum of the first `messages` messages."""
+        counts = np.zeros(self.devices, np.int64)
+        tenths = np.zeros(self.devices, np.int64)
+        for first in range(0, messages, _MESSAGES_AT_ONCE):
+            numbers = np.arange(first, min(first + _MESSAGES_AT_ONCE, messages))
+            np.add.at(counts, numbers % self.devices, len(NAMES))
+            np.add.at(tenths, numbers % self.devices, np.rint(self.compute_values(numbers) * 10).sum(1).astype(int))
+        expected = [self.device_names[:messages], counts[:messages].tolist(), tenths[:messages].tolist()]
+
+        with lake.open(directory) as opened:
+            for table, sql in _CHECKS.items():
+                if [column.to_pylist() for column in opened.query(sql).arrow().columns] != expected:
+                    raise SystemExit(f"WRONG: {table} in {directory.name} differs from the readings that were sent")
