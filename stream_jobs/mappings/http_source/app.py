@@ -100,8 +100,10 @@ class HttpApp:
         self.roles: Map[str, Role] = {}
         """The role of each HTTP mapping. The main loop replaces the table as a whole."""
 
-    async def respond(self, scope: Map[str, Any], receive: Receive, *, is_overloaded: bool) -> Response | None:
-        """Return the response, or None if the client has disconnected."""
+    async def respond(
+        self, scope: Map[str, Any], receive: Receive, disconnect: asyncio.Future[None], *, is_overloaded: bool
+    ) -> Response | None:
+        """Return the response, or None if the client has disconnected, which also completes `disconnect`."""
         client = (scope.get("client") or [""])[0]
         topic = scope["path"].removeprefix("/")
         headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
@@ -132,7 +134,7 @@ class HttpApp:
             if not self._may_write(mapping):
                 return _refer_to_owner()
             write = self._writes.admit(mapping.name, topic, precision, body, query, mapping)
-            await self._wait_until_durable(write, receive)
+            await self._wait_until_durable(write, disconnect)
         except RefusedRequestError as error:
             self._counters.record_refusal(mapping.name if mapping else "", client, error)
             return Response.for_error(error.status, str(error))
@@ -180,24 +182,20 @@ class HttpApp:
         finally:
             self._writes.release(mapping.name, reserved)
 
-    async def _wait_until_durable(self, write: Write, receive: Receive) -> None:
+    async def _wait_until_durable(self, write: Write, disconnect: asyncio.Future[None]) -> None:
         """Raise ConnectionAbortedError if the client gives up, because it will then retry the write."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + self._settings.delivery_timeout_s
-        disconnect = asyncio.ensure_future(receive())
-        events: list[asyncio.Future[Any]] = [write.durable, disconnect]
-        try:
-            while True:
-                await asyncio.wait(events, timeout=_LOG_CHECK_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED)
-                if disconnect.done():
-                    raise ConnectionAbortedError
-                if write.durable.done():
-                    return
-                self._writes.check_log()
-                if loop.time() > deadline_s:
-                    raise RefusedRequestError(503, "the rows are not durable yet; send the request again")
-        finally:
-            disconnect.cancel()
+        events = (write.durable, disconnect)
+        while True:
+            await asyncio.wait(events, timeout=_LOG_CHECK_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED)
+            if disconnect.done():
+                raise ConnectionAbortedError
+            if write.durable.done():
+                return
+            self._writes.check_log()
+            if loop.time() > deadline_s:
+                raise RefusedRequestError(503, "the rows are not durable yet; send the request again")
 
 
 def _refer_to_owner() -> Response:

@@ -9,6 +9,7 @@ chunks, and in its trailers. Reading pauses while more than PIPELINED_BYTES_MAX 
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import re
 from typing import Any
@@ -51,6 +52,12 @@ class BoundedProtocol(HttpToolsProtocol):
         self._next_part = _Part.HEAD
         self._body_bytes_left = 0
         self._bytes_since_chunk_data = 0
+        self.disconnect: asyncio.Future[None] = self.loop.create_future()
+        """Done once the connection is lost. Waiting for ASGI's event instead would take a task for each request."""
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.disconnect.set_result(None)
+        super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         self._unparsed += data
@@ -58,8 +65,8 @@ class BoundedProtocol(HttpToolsProtocol):
 
     def on_response_complete(self) -> None:
         if not self.transport.is_closing():
-            self.flow.resume_reading()
             self.transport.resume_reading()
+            self.flow.resume_reading()
             self._parse()
 
     def _parse(self) -> None:
@@ -75,7 +82,6 @@ class BoundedProtocol(HttpToolsProtocol):
 
         if len(self._unparsed) > PIPELINED_BYTES_MAX:
             # uvicorn ends a pause of its own whenever the app waits for an event, so the transport is paused directly.
-            self.flow.resume_reading()
             self.transport.pause_reading()
 
     def _awaits_response(self) -> bool:
@@ -156,6 +162,7 @@ class BoundedProtocol(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         self._next_part = _Part.HEAD
+        self.flow.resume_reading()  # After a large body, a disconnect would otherwise go unnoticed.
         super().on_message_complete()
 
 

@@ -165,8 +165,9 @@ class HttpServer:
         connection: _TimedProtocol = scope["state"]["connection"]
         connections = self._server.server_state.connections
         connection.stop_idle_timer()
+        is_overloaded = len(connections) > CONNECTIONS_MAX
         try:
-            response = await self._app.respond(scope, receive, is_overloaded=len(connections) > CONNECTIONS_MAX)
+            response = await self._app.respond(scope, receive, connection.disconnect, is_overloaded=is_overloaded)
         except asyncio.CancelledError:  # uvicorn ends the remaining requests when it stops, and would answer 500.
             response = Response.for_error(503, "the service is stopping; send the request again")
         if response is None:

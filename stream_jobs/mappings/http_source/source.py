@@ -281,7 +281,8 @@ class HttpSource(MappingSource):
             del self._remaining_lines[write]
 
         new_lines, repeated_lines = self._retries[write.mapping].split_repeated(write, lines)
-        self._find_errors(handler, write, repeated_lines)
+        if repeated_lines:
+            self._find_errors(handler, write, repeated_lines)
         self._decode_lines(handler, write, new_lines)
         return size
 

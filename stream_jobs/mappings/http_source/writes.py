@@ -101,6 +101,7 @@ class WriteQueue:
         self._clock = clock
         self._is_log_ready = is_log_ready
         self._wake = wake
+        self._is_wake_scheduled = False
         self._pending_count = 0
         self._progress_at_s = 0.0
 
@@ -145,13 +146,20 @@ class WriteQueue:
         if not self._pending_count:
             self.note_progress()
 
-        durable = asyncio.get_running_loop().create_future()
-        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), durable, version)
+        loop = asyncio.get_running_loop()
+        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), loop.create_future(), version)
         self._bytes[mapping] += write.size
         self._pending_count += 1
         self.admitted[mapping].append(write)
-        self._wake()
+        if not self._is_wake_scheduled:
+            # The requests that arrived together are admitted first, so that they share a turn and a flush.
+            self._is_wake_scheduled = True
+            loop.call_soon(self._wake_main_loop)
         return write
+
+    def _wake_main_loop(self) -> None:
+        self._is_wake_scheduled = False
+        self._wake()
 
     def finish(self, writes: Sequence[Write]) -> None:
         """Record that the rows and dead letters of these writes are durable."""

@@ -81,7 +81,7 @@ class Connection(asyncio.Transport):
                 break
 
         if not self.may_answer.is_set():
-            events = [asyncio.ensure_future(receive()), asyncio.ensure_future(self.may_answer.wait())]
+            events = [self.protocol.disconnect, asyncio.ensure_future(self.may_answer.wait())]
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
             self.disconnects += events[0].done()
         await send({"type": "http.response.start", "status": 401 if scope["path"] == "/refused" else 204})
@@ -236,11 +236,12 @@ def test_pipelined_requests_are_read_no_faster_than_they_are_answered(body_bytes
     asyncio.run(run())
 
 
-def test_waiting_request_learns_of_a_disconnect_although_another_is_pipelined():
+def test_waiting_request_learns_of_a_disconnect_after_a_large_body_and_a_pipelined_request():
     async def run():
         connection = Connection(BoundedProtocol)
         connection.may_answer.clear()
-        await connection.feed(POST + SIZED + NEXT)
+        await connection.feed(POST + b"Content-Length: 100000\r\n\r\n")
+        await connection.feed(b"a" * 100_000 + NEXT)
         assert not connection.is_paused
         connection.close()
         await settle()

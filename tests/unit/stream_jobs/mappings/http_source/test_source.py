@@ -87,13 +87,14 @@ class Harness:
         scope = {"method": method, "path": path, "query_string": query.encode(), "headers": headers}
         events = asyncio.Queue()
         events.put_nowait({"type": "http.request", "body": body, "more_body": False})
-        request = self.loop.create_task(self.http.server._app.respond(scope, events.get, is_overloaded=False))
-        self._disconnects[request] = events
+        lost = self.loop.create_future()
+        request = self.loop.create_task(self.http.server._app.respond(scope, events.get, lost, is_overloaded=False))
+        self._disconnects[request] = lost
         self._run_ready_callbacks()
         return request
 
     def disconnect(self, request):
-        self._disconnects.pop(request).put_nowait({"type": "http.disconnect"})
+        self._disconnects.pop(request).set_result(None)
         self.loop.run_until_complete(asyncio.wait_for(request, DEADLINE_S))
 
     def serve_turns(self):

@@ -41,3 +41,18 @@ def test_mapping_that_fills_the_buffer_leaves_a_reserve_to_the_others():
     for mapping in ("flood", "other"):
         with pytest.raises(RefusedRequestError, match="more data arrives"):
             queue.reserve(mapping, 1)
+
+
+def test_main_loop_is_woken_once_for_the_writes_that_arrive_together():
+    async def run():
+        admitted_at_wakes = []
+        queue = WriteQueue(
+            ["m"], 10**6, 5, ManualClock(), lambda: True, lambda: admitted_at_wakes.append(len(queue.admitted["m"]))
+        )
+        for count in (3, 1):
+            for _ in range(count):
+                queue.admit("m", "t", "", b"1")
+            await asyncio.sleep(0)
+        assert admitted_at_wakes == [3, 4]
+
+    asyncio.run(run())
