@@ -1,6 +1,7 @@
 """Measure the mapping process on the same payloads over HTTP and over MQTT, beside Telegraf.
 
     python benchmarks/mapping_http.py [--runs 3] [--telegraf PATH]
+    python benchmarks/mapping_http.py --release 51d716c7 [--runs 3]
     python benchmarks/mapping_http.py --quick
 
 The payloads are line protocol with 1 to 5,000 lines, and JSON with one reading. A line has one field of a known
@@ -12,6 +13,9 @@ file, and is left out if it is not installed.
 A run over HTTP ends with the last response, which follows the log's sync. One over MQTT ends at the append time of the
 log's last record, and Telegraf's with the last write to its file. The last rows of those two may wait for a flush, so
 both programs flush every 0.1 s.
+
+`--release` instead compares the CPU time of a request with one line beside that of an earlier release. Each version has
+its own broker and log, and they take turns. The ratio is the median of the pairs.
 
 The exit status is 1 unless both programs store each value exactly once. A run times out after 120 s.
 """
@@ -40,9 +44,10 @@ from benchmarks.support.measure import Meter, median, row
 from benchmarks.support.telegraf_listener import TelegrafListener
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.kafka_client import LogClient
-from tests.support.processes import Product, edgewater
+from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto
+from tests.support.services.released_wheels import unpacked_release
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt
 from tests.support.wait import until
 
@@ -81,6 +86,7 @@ CASES = (
     Case("1,000 lines of new series", "influx", 1000, 30, 16, has_new_series=True),
     Case("JSON with one reading", "json", 1, 10_000, 200),
 )
+RELEASE_CASES = (Case("200 senders", "influx", 1, 5000, 200), Case("1 sender", "influx", 1, 200, 1))
 
 
 def make_token(payload_format: str) -> str:
@@ -155,7 +161,8 @@ def send_over_mqtt(port: int, packets: list[bytes], in_flight: int) -> None:
 class MappingStack:
     """A broker, a log and a mapping process, which run until `cleanup` closes. `sent` counts the rows of all runs."""
 
-    def __init__(self, folder: Path, cleanup: ExitStack) -> None:
+    def __init__(self, folder: Path, cleanup: ExitStack, source: Path = ROOT) -> None:
+        """`source` has the code of the mapping process."""
         run_dir = folder / "run"
         if mosquitto_binary():
             self._broker = Mosquitto(folder / "broker", in_flight_max=10_000, queue_messages_max=100_000)
@@ -169,7 +176,9 @@ class MappingStack:
             "mapping", "run", "--config", write_config(folder), "--mqtt", self._broker.url, "--http-port", "0",
             "--bootstrap-servers", self.servers, "--run-dir", run_dir, "--flush-interval-s", "0.1",
         )  # fmt: skip
-        self._process = cleanup.enter_context(Product(run_dir, "mapping", command))
+        self._process = cleanup.enter_context(
+            Product(run_dir, "mapping", command, environment={"PYTHONPATH": str(source)})
+        )
         until(lambda: (self._process.status() or {}).get("ready"), what="the mapping")
         self._http_port = int(self._process.ready()["http"]["url"].rpartition(":")[2])
         self._pids = {"mapping": self._process.pid, "broker": self._broker.pid, "log": log.pid}
@@ -249,6 +258,28 @@ def run_case(case: Case, runs: int, telegraf_program: str | None) -> None:
     print(row(case.title, *rates, rates[0] / rates[2], *costs), flush=True)
 
 
+def compare_with_release(case: Case, pairs: int, release: str) -> None:
+    """Let this code and the release take turns over HTTP, and print the case's row."""
+    with ExitStack() as cleanup:
+        stacks = []
+        for source in (ROOT, unpacked_release(release)):
+            folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+            stacks.append(MappingStack(folder, cleanup, source))
+            stacks[-1].measure_http(case._replace(payloads=DEVICES))  # A device's first message costs more.
+
+        costs_us: dict[MappingStack, list[float]] = {stack: [] for stack in stacks}
+        for pair in range(pairs):
+            for stack in reversed(stacks) if pair % 2 else stacks:
+                costs_us[stack].append(stack.measure_http(case).cpu_us_per_row)
+        for stack in stacks:
+            check_values("the log", landed_numbers(stack.servers), stack.sent)
+
+    current_us, released_us = costs_us.values()
+    ratios = [current / released for current, released in zip(current_us, released_us, strict=True)]
+    spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+    print(row(case.title, median(current_us), median(released_us), f"{median(ratios):.2f}", spread), flush=True)
+
+
 def check_values(place: str, counts: Counter[float], rows: int) -> None:
     if counts.total() != rows or not all(value in counts for value in range(rows)):
         raise SystemExit(f"WRONG: {place} does not have each value once")
@@ -258,16 +289,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--telegraf", metavar="PATH", default=shutil.which("telegraf"))
+    parser.add_argument("--release", metavar="COMMIT", help="compare requests of one line with this release")
     parser.add_argument("--quick", action="store_true", help="a twentieth, once, to see that it works")
     arguments = parser.parse_args()
-    cases = [case._replace(payloads=case.payloads // 20) for case in CASES] if arguments.quick else CASES
-    if not arguments.telegraf:
-        print("Telegraf is not installed, and is left out")
+    cases = list(RELEASE_CASES if arguments.release else CASES)
+    runs = arguments.runs
+    if arguments.quick:
+        cases, runs = [case._replace(payloads=case.payloads // 20) for case in cases], 1
 
-    print(row("payload", "HTTP, rows/s", "MQTT", "Telegraf", "HTTP / Telegraf", "HTTP, CPU us", "MQTT", "Telegraf"))
-    print(row(*["---"] * 8))
-    for case in cases:
-        run_case(case, 1 if arguments.quick else arguments.runs, arguments.telegraf)
+    if arguments.release:
+        print(row("one line in each request", "CPU us", arguments.release, "ratio", "range"))
+        print(row(*["---"] * 5))
+        for case in cases:
+            compare_with_release(case, runs, arguments.release)
+    else:
+        if not arguments.telegraf:
+            print("Telegraf is not installed, and is left out")
+        print(row("payload", "HTTP, rows/s", "MQTT", "Telegraf", "HTTP / Telegraf", "HTTP, CPU us", "MQTT", "Telegraf"))
+        print(row(*["---"] * 8))
+        for case in cases:
+            run_case(case, runs, arguments.telegraf)
     print("each value is in the log exactly once")
 
 
