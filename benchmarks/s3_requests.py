@@ -8,6 +8,7 @@
 second. Of the jobs, `copied` is a step, `keyed` a step with `key=` that has a result for every row,
 and `means` a stored query. An alarm rule watches one reading. With `--separate`, each job and the alarm service get a
 process and a temporary folder of their own, so that they learn of each other's writes as on separate machines.
+With `--workers`, further workers run in the same way, and share the rows and the maintenance.
 
 The output has the requests per minute, and their price at Amazon's rates for us-east-1. The exit status is 1 if the
 lake or the table of a step lacks rows.
@@ -108,8 +109,12 @@ def run_stack(folder: Path, endpoint: str, options: argparse.Namespace) -> Itera
         running.enter_context(run_on_own_machine(folder, "up", endpoint, *up, "--mqtt-port", "0", "--http-port", "0"))
         run_dir = folder / "data" / "run"
         until(lambda: (read_status(run_dir, "up") or {}).get("state") == "running", 180, "the start")
+        log = f"127.0.0.1:{(read_status(run_dir, 'log') or {})['port']}"
+        for number in range(2, options.workers + 1):
+            name = f"worker-{number}"
+            worker = ["worker", "run", "--name", name, "--lake", LAKE, "--bootstrap-servers", log]
+            running.enter_context(run_on_own_machine(folder, name, endpoint, *worker))
         if options.separate:
-            log = f"127.0.0.1:{(read_status(run_dir, 'log') or {})['port']}"
             for file in files:
                 worker = ["worker", "run", "--job", file, "--lake", LAKE, "--bootstrap-servers", log]
                 running.enter_context(run_on_own_machine(folder, file, endpoint, *worker, "--maintenance", "false"))
@@ -149,6 +154,7 @@ def main() -> int:
     parser.add_argument("--jobs", nargs="*", choices=list(JOBS), default=["keyed", "means"])
     parser.add_argument("--alarms", action=argparse.BooleanOptionalAction, default=True)
     parser.add_argument("--separate", action="store_true", help="run the jobs and alarms as on other machines")
+    parser.add_argument("--workers", type=int, default=1, help="workers of the default job")
     parser.add_argument("--seconds", type=float, default=600)
     parser.add_argument("--after", type=float, default=120, help="seconds to wait before counting")
     parser.add_argument("--requests", type=Path, help="write the counted requests to this file")

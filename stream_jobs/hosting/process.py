@@ -46,8 +46,6 @@ from stream_jobs.worker.stack_start import StackStart, may_create_lake
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from lake.maintenance.scheduler import Maintenance
-    from lake.transaction_log.log_state import PositionState
     from stream_jobs.hosting.host import OwnEngine
     from stream_jobs.hosting.tombstone_copier import TombstoneCopier
     from stream_jobs.jobs.job import Job
@@ -460,55 +458,18 @@ class _WorkerProcess:
         project: ProjectWatch,
         raise_alert: Callable[[str], None],
     ) -> MaintenanceThread:
-        from stream_jobs.worker.log_trimming import LogTrimmer
-        from stream_jobs.worker.maintenance_thread import MaintenanceThread
-        from stream_jobs.worker.positions.removed_steps import list_jobs_without_steps
+        from stream_jobs.hosting.worker_maintenance import choose_maintenance_slots, create_maintenance_thread
 
-        def list_current_positions() -> dict[tuple[str, int], PositionState]:
-            commits.catch_up()  # Trimming must know of a job that has just started on another machine.
-            return commits.list_positions()
-
-        settings = self._settings
-        trimmer = LogTrimmer(
-            lambda: connect_to_log(settings),
-            list_current_positions,
-            settings.log_retention_s,
-            SystemClock(),
-            commits.coordinator.find_trusted_time,
-            list_jobs_without_steps=lambda: list_jobs_without_steps(commits),
-            list_job_names=lambda: {entry.job: entry.job_name for entry in commits.snapshot(held=False).catalog},
-        )
-        maintenance = MaintenanceThread(
-            lambda: self._create_maintenance(commits, source, project),
-            settings.maintenance_share,
-            SystemClock(),
-            raise_alert,
-            settings.maintenance_bytes_per_s,
-            trimmer if settings.trim_log else None,
-            # The positions in another lake say nothing about this log.
-            may_trim=lambda: group_lake.is_admitted and project.has_first_retention(),
+        maintenance = create_maintenance_thread(
+            self._settings,
+            commits,
+            self._retention_s,
+            group_lake=group_lake,
+            project=project,
+            may_expire=self._stack_start.is_complete,
+            get_slots=lambda: choose_maintenance_slots(self._job, source.slots, commits),
+            raise_alert=raise_alert,
         )
         maintenance.start()
         self._closers.append(maintenance.close)
         return maintenance
-
-    def _create_maintenance(self, commits: Commits, source: FaustSource, project: ProjectWatch) -> Maintenance:
-        from lake.maintenance.scheduler import Maintenance  # Loading it must not delay the worker's start.
-        from stream_jobs.jobs.job import DEFAULT_JOB
-
-        def get_slots() -> frozenset[int] | None:
-            if self._job.is_default:
-                return source.slots
-            # A job's workers have a group of their own, whose slots would overlap with those of the default job.
-            has_default_workers = any(job == DEFAULT_JOB for job, _ in commits.list_positions())
-            return frozenset() if has_default_workers else None
-
-        verifies = commits.storage.options() is None or self._settings.verify_bucket
-        return Maintenance(
-            commits,
-            self._retention_s,
-            self._stack_start.is_complete,
-            verifies=verifies,
-            has_valid_ages=project.has_first_retention,
-            get_slots=get_slots,
-        )

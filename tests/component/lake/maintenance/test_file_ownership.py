@@ -22,9 +22,11 @@ from lake.maintenance.table_cache import CachedTable
 from lake.snapshots.progress import SLOTS, find_slot
 from lake.tables import delta_files
 from lake.tables.schema import STORED_HOURS
+from stream_jobs.hosting.worker_maintenance import choose_maintenance_slots
+from stream_jobs.jobs.job import DEFAULT_JOB, Job
 from tests.support.data.lake_log import AT_US
 from tests.support.data.lake_rows import readings
-from tests.support.faults.lake_keeper import run_maintenance
+from tests.support.faults.lake_keeper import append, run_maintenance
 
 TABLE_SLOT = find_slot("readings")
 OTHER_SLOTS = set(range(SLOTS)) - {TABLE_SLOT}
@@ -286,3 +288,13 @@ def test_follower_reports_a_table_that_keeps_failing_until_a_merge_succeeds(site
     site.pass_time(300)
     assert len(run_maintenance(follower)) == 1
     assert follower.report.failures == []
+
+
+def test_worker_of_a_job_owns_all_files_of_its_own_lake_and_none_beside_default_workers(site):
+    assigned = frozenset({1, 2})
+    commits = site.lake._commits
+    assert choose_maintenance_slots(Job("heat"), assigned, commits) is None
+
+    append(site.lake, 1)
+    assert choose_maintenance_slots(Job("heat"), assigned, commits) == frozenset()
+    assert choose_maintenance_slots(Job(DEFAULT_JOB), assigned, commits) == assigned
