@@ -131,7 +131,7 @@ class Cluster:
 
 @contextlib.contextmanager
 def run_cluster(directory: Path, place: str | None, seed: int) -> Iterator[Cluster]:
-    chain = Chain(directory, place)
+    chain = Chain(directory, place, partitions=6)  # Of four partitions, Faust may give the third worker none.
     with contextlib.ExitStack() as stack:
         stack.callback(chain.log.stop)
         stack.callback(chain.producer.close)

@@ -29,15 +29,15 @@ SESSION_TIMEOUT_S = 2
 class Chain:
     """A log, workers, a lake, and the ledger of what was produced."""
 
-    def __init__(self, directory: Path, place: str | Path | None = None) -> None:
+    def __init__(self, directory: Path, place: str | Path | None = None, partitions: int = PARTITIONS) -> None:
         self.directory = directory
         self.lake = place or directory / "lake"
         self.run_dir = directory / "run"
         self.log = EmbeddedLog(directory / "log", self.run_dir).start()
-        ensure_topics(self.log.bootstrap_servers, PARTITIONS)
+        ensure_topics(self.log.bootstrap_servers, partitions)
         self.producer = LogProducer(self.log.bootstrap_servers)
         with closing(LogClient(self.log.bootstrap_servers)) as client:
-            self.table = client.ensure_tables(PARTITIONS, self.producer)[0].partitions
+            self.table = client.ensure_tables(partitions, self.producer)[0].partitions
         self.ledger: list[tuple[str, int, int]] = []
         self._seqs: dict[str, Iterator[int]] = {}
         self._lock = threading.Lock()
