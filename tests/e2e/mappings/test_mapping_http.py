@@ -250,7 +250,7 @@ def test_connections_are_bounded_in_number_and_time(serve, monkeypatch):
     [
         b"POST /write HTTP/1.1\r\nSlow: ",
         b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\nPOST /write HTTP/1.1\r\nSlow: ",
-        format_head("/write", 10**6, token="wrong"),
+        format_head("/write", 10**6, token=TOKEN[::-1]),
     ],
     ids=["first head", "second head", "refused body"],
 )
