@@ -18,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from lake.maintenance import scheduler
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.scheduler import Maintenance
@@ -31,9 +32,11 @@ MERGES = "merges"
 SUMMARIES = "summaries"
 HOURS = "hours"
 FILE_LISTS = "file lists"
+DAMAGE_CHECK = "damage check"
+"""It reads files in random order, so its cost varies with whether a large one falls into the run."""
 OTHER = "other"
-"""The rest of each step: planning, vacuum, retention and the check for damage."""
-KINDS = (MERGES, SUMMARIES, HOURS, FILE_LISTS, OTHER)
+"""The rest of each step: planning, vacuum and retention."""
+KINDS = (MERGES, SUMMARIES, HOURS, FILE_LISTS, DAMAGE_CHECK, OTHER)
 
 _RESTING = "resting"
 _REPORT_INTERVAL_S = 0.25
@@ -53,8 +56,8 @@ class MaintenanceTimers:
 
         self._time_method(Maintenance, "step", OTHER)
         self._time_method(TableCache, "refresh", FILE_LISTS)
-        if hasattr(TableCache, "refresh_share"):  # A release that does not divide maintenance lacks it.
-            self._time_method(TableCache, "refresh_share", FILE_LISTS)
+        # The class is in another module in the release.
+        self._time_method(vars(scheduler)["BackgroundCheck"], "step", DAMAGE_CHECK)
         self._time_method(MaintenanceContext, "write_replacement", MERGES)
         self._time_method(MaintenanceContext, "commit_replacement", MERGES)
         self._time_method(SummaryWriter, "step", SUMMARIES)

@@ -50,6 +50,11 @@ class FileOwnership:
         self._derived = derived
         self._is_leader = is_leader
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether some slots belong to other processes, or to none."""
+        return self._slots is not None and len(self._slots) < SLOTS
+
     def select_files(self, table: CachedTable) -> list[FileStats]:
         """Return the files of `table` that this process owns, and if it is the leader, those that are overdue."""
         slots = self._slots
@@ -57,7 +62,7 @@ class FileOwnership:
             return list(table.files) if self._is_leader else []
 
         is_divided = self._is_divided(table)
-        if len(slots) == SLOTS or (not is_divided and find_slot(table.name) in slots):
+        if not self.is_shared or (not is_divided and find_slot(table.name) in slots):
             self._waiting_since_s.pop(table.name, None)
             return list(table.files)
 
@@ -65,7 +70,7 @@ class FileOwnership:
         return [file for file in table.files if file.path in overdue or (is_divided and find_slot(file.path) in slots)]
 
     def guess_own_paths(self, name: str, file_paths: Iterable[str], cached: CachedTable | None) -> set[str]:
-        """Return those files of the table `name` that a follower may own, or none if they are too few to merge.
+        """Return those files of the table `name` that this process may own, or none if they are too few to merge.
 
         This needs no request to the storage. Only the table's Delta log has the sizes that settle the question.
         """

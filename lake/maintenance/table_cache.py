@@ -4,7 +4,7 @@ The published files are those in the latest snapshot that readers see. A cached 
 table by the time it is used. A commit that replaces it is then rejected.
 
 Limits: memory holds one entry per file. A changed table is reloaded after `RELOAD_COMMITS` commits or
-`RELOAD_INTERVAL_S`. A worker that is not the leader counts only the commits that have added files of its own.
+`RELOAD_INTERVAL_S`. Of several workers, each counts only the commits that have added files of its own.
 """
 
 from __future__ import annotations
@@ -59,38 +59,39 @@ class TableCache:
         self._clock = clock
         self._views: dict[str, CachedTable] = {}
 
-    def refresh(self, throttle: Callable[[], None]) -> None:
+    def refresh(
+        self, throttle: Callable[[], None], select_paths: PathSelector | None = None, *, needs_all: bool = True
+    ) -> None:
         """Reload the tables that have changed enough, and call `throttle` after each.
+
+        With `select_paths`, only the files that it selects count as commits. Without `needs_all`, a table is left alone
+        unless it has such a file that is new.
 
         Raise RejectError or RetryError if a table's file list cannot be read.
         """
-        now_s = self._clock.monotonic_s()
-        for name, version in self._coordinator.poll_state(_get_published_versions).items():
+
+        def count_commits(log_state: LogState, name: str, version: int) -> int:
             cached = self._views.get(name)
-            if cached is None or _is_stale(cached, version - cached.version, now_s):
+            if select_paths is None:
+                return version - cached.version if cached else 1
+            own_paths = select_paths(name, log_state.tables[name].files, cached)
+            return len(own_paths - {file.path for file in cached.files} if cached else own_paths)
+
+        def list_changes(log_state: LogState) -> list[tuple[str, int, int]]:
+            versions = log_state.published.versions if log_state.published else {}
+            return [
+                (name, version, count_commits(log_state, name, version))
+                for name, version in versions.items()
+                if name not in self._views or version > self._views[name].version
+            ]
+
+        now_s = self._clock.monotonic_s()
+        for name, version, commits in self._coordinator.poll_state(list_changes):
+            cached = self._views.get(name)
+            is_due = cached is None or commits >= RELOAD_COMMITS or now_s >= cached.loaded_at_s + RELOAD_INTERVAL_S
+            if is_due and (commits or needs_all):
                 self._views[name] = self._load_table(name, version, now_s)
                 throttle()
-
-    def refresh_share(self, select_paths: PathSelector, throttle: Callable[[], None]) -> None:
-        """Like `refresh()`, but leave alone the tables in which `select_paths` finds no new files."""
-
-        def read_share(log_state: LogState) -> dict[str, tuple[int, set[str]]]:
-            return {
-                name: (version, select_paths(name, log_state.tables[name].files, self._views.get(name)))
-                for name, version in _get_published_versions(log_state).items()
-            }
-
-        now_s = self._clock.monotonic_s()
-        for name, (version, own_paths) in self._coordinator.poll_state(read_share).items():
-            if not own_paths:
-                continue
-            cached = self._views.get(name)
-            if cached is not None:
-                new_paths = own_paths - {file.path for file in cached.files}
-                if version == cached.version or not _is_stale(cached, len(new_paths), now_s):
-                    continue
-            self._views[name] = self._load_table(name, version, now_s)
-            throttle()
 
     def invalidate(self, name: str) -> None:
         """Drop the table `name` from the cache, because it is about to change."""
@@ -124,14 +125,6 @@ class TableCache:
         columns, live = self._coordinator.poll_state(read_state)
         files = _build_file_stats(listed, columns, live)
         return CachedTable(name, columns, version, now_s, files, has_skipping_columns(listed))
-
-
-def _is_stale(view: CachedTable, commits: int, now_s: float) -> bool:
-    return commits >= RELOAD_COMMITS or (commits > 0 and now_s >= view.loaded_at_s + RELOAD_INTERVAL_S)
-
-
-def _get_published_versions(log_state: LogState) -> dict[str, int]:
-    return dict(log_state.published.versions) if log_state.published else {}
 
 
 def _build_file_stats(listed: pa.Table, columns: tuple[Column, ...], live: set[str]) -> tuple[FileStats, ...]:

@@ -18,7 +18,7 @@ from lake.damage.reports import list_reported_paths
 from lake.maintenance import file_ownership, file_replacement, summary_writer
 from lake.maintenance.file_ownership import DIVIDED_TABLE_BYTES_MIN, WAIT_S_MAX, WAIT_S_MIN, FileOwnership
 from lake.maintenance.scheduler import Maintenance
-from lake.maintenance.table_cache import CachedTable
+from lake.maintenance.table_cache import RELOAD_COMMITS, RELOAD_INTERVAL_S, CachedTable
 from lake.snapshots.progress import SLOTS, find_slot
 from lake.tables import delta_files
 from lake.tables.schema import STORED_HOURS
@@ -219,6 +219,20 @@ def test_follower_loads_a_table_only_when_it_has_enough_files_of_its_own(site, m
     read_file_list.reset_mock()
     assert len(run_maintenance(follower)) == 1
     assert read_file_list.call_count == 1
+
+
+@pytest.mark.usefixtures("divided")
+def test_leader_reloads_a_table_for_the_files_of_others_only_after_a_while(site):
+    leader = site.lead(())
+    site.write(1)
+    run_maintenance(leader)
+    site.write(RELOAD_COMMITS)
+    run_maintenance(leader)
+    assert leader.report.tables["readings"].files == 1
+
+    site.pass_time(RELOAD_INTERVAL_S)
+    run_maintenance(leader)
+    assert leader.report.tables["readings"].files == 1 + RELOAD_COMMITS
 
 
 @pytest.mark.usefixtures("divided")
