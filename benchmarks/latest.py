@@ -68,6 +68,7 @@ def fill_lake(folder: Path, devices: int, hours: int) -> None:
         context = MaintenanceContext(
             commits.storage, commits.coordinator, commits.clock, MaintenancePolicy(), MaintenanceReport()
         )
+        context.ownership.assign(None, (), is_leader=True)
         context.tables.refresh(lambda: None)
         writer = SummaryWriter(context)
         while writer.step():

@@ -220,7 +220,8 @@ def main() -> None:
         one_us = median(result[case].bridges_us for result in runs[1])
         for count, results in runs.items():
             cost = Cost(*map(median, zip(*(result[case] for result in results), strict=True)))
-            print(row(case, count, *cost, cost.bridges_us / one_us), flush=True)
+            # A short run can take less than one tick of the CPU clock.
+            print(row(case, count, *cost, cost.bridges_us / one_us if one_us else float("nan")), flush=True)
     print("\n" + row("standby's age in messages", "CPU s of the takeover", "records read back"))
     print(row(*["---"] * 3))
     for age in (arguments.messages // 10, arguments.messages):

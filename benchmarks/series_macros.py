@@ -1,7 +1,7 @@
 """Measure the series macros beside those of an earlier release, and a query of one day as the lake gets older.
 
-    python benchmarks/series_macros.py [--release a9dbad88] [--years 8] [--runs 5] [--quick]
-    python benchmarks/series_macros.py --only first --release 51d716c7
+    python benchmarks/series_macros.py [--release 51d716c7] [--years 8] [--runs 5] [--quick]
+    python benchmarks/series_macros.py --only first
 
 Each query runs in a new process, on a lake with ten series that have a reading every five minutes. Its CPU time does
 not include the process's start. The exit status is 1 if results differ.
@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.measure import median, row
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
 ROOT = Path(__file__).resolve().parents[1]
 STEPS_PER_MONTH = 30 * 24 * 12
@@ -167,7 +167,7 @@ def measure_large_queries(folder: Path, release: str, years: int, runs: int, *, 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", default="a9dbad88", help="the commit with which this code is compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
     parser.add_argument("--years", type=int, default=8, help="the age of the older lake")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--only", choices=("first", "large"))
