@@ -82,6 +82,10 @@ class StateStore:
                 raise RetryError(f"transaction {self.transaction} is not visible yet")
         return snapshot
 
+    def is_published(self) -> bool:
+        """Return True if readers see the job's last transaction, so that `snapshot()` need not wait for it."""
+        return self._lake.snapshot(held=False).transaction >= self.transaction
+
     def check_not_taken(self) -> None:
         """Raise StateTakenError if the next commit is already known to fail."""
         position = self._lake.list_positions().get((self._position_name, 0))

@@ -111,3 +111,19 @@ def test_positions_of_a_stream_that_no_rule_watches_any_more_are_deleted(tmp_pat
     site.restart()
     site.restart()
     assert site.count_stored_sessions() == 0
+
+
+def test_sessions_are_forgotten_without_a_failed_pass_while_another_process_publishes(tmp_path, monkeypatch):
+    site = Site(tmp_path, DEEP.replace('reading = "depth"', 'stream = "wells"\nreading = "value"'))
+    site.live(days=5, table="wells")
+    site.file.write_text("")
+
+    # A failed pass reloads the state, and so sends again what it has just sent.
+    publish = site.lake.publish
+    monkeypatch.setattr(site.lake, "publish", lambda: site.lake.snapshot().transaction)
+    for _ in range(2):
+        site.restart()
+        publish()
+        site.process.run_once()
+        publish()
+    assert site.count_stored_sessions() == 0
