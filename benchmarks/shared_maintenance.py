@@ -82,7 +82,7 @@ class Setup:
 
 @dataclass(slots=True)
 class Outcome:
-    """What one setup did in one run. The lists of CPU seconds by kind have an entry for each process."""
+    """The measurements of one setup in one run. The lists of CPU seconds by kind have an entry for each process."""
 
     cpu_s: list[Counter[str]] = field(default_factory=list)
     quiet_cpu_s: list[Counter[str]] = field(default_factory=list)

@@ -49,7 +49,7 @@ class Usage:
 
 
 def usage(pid: int) -> Usage:
-    """Of one process, without its children; zeros when it has ended."""
+    """Return the usage of one process without its children, or zeros if it has ended."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
         status = Path(f"/proc/{pid}/status").read_text()
@@ -77,14 +77,14 @@ def descendants(pid: int) -> list[int]:
 
 
 def group_usage(pid: int) -> Usage:
-    """Of a process and all below it: a part of the product with its children, or what starts Kafka with its Java."""
+    """Return the summed usage of a process and all its descendants."""
     each = [usage(one) for one in (pid, *descendants(pid))]
     return Usage(*(sum(values) for values in zip(*((u.cpu_s, u.peak_mb, u.pss_mb) for u in each), strict=True)))
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What a part took from the meter's start to `stop`: CPU seconds, its peak, and how much its PSS grew (MB)."""
+    """A service's CPU seconds, peak memory and growth in PSS, from the meter's start to `stop()`. Sizes are in MB."""
 
     cpu_s: float
     peak_mb: float
@@ -155,7 +155,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def median(values: Iterable[float | None]) -> float:
-    """Of those that are there; NaN of none."""
+    """Return the median of the values that are not None, or NaN if there are none."""
     found = [value for value in values if value is not None]
     return statistics.median(found) if found else math.nan
 

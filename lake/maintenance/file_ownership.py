@@ -52,7 +52,7 @@ class FileOwnership:
 
     @property
     def is_shared(self) -> bool:
-        """Whether some slots belong to other processes, or to none."""
+        """True if maintenance is divided by slots, and this process does not have all of them."""
         return self._slots is not None and len(self._slots) < SLOTS
 
     def select_files(self, table: CachedTable) -> list[FileStats]:

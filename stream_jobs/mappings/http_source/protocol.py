@@ -151,7 +151,7 @@ class BoundedProtocol(HttpToolsProtocol):
             self.expect_100_continue = False
         super().on_headers_complete()
 
-        self.headers = []  # uvicorn adds trailers to this list, which the request no longer shares.
+        self.headers = []  # uvicorn appends trailers to this list, and they must not reach the request.
         self._next_part = _Part.CHUNKED_BODY if b"transfer-encoding" in headers else _Part.SIZED_BODY
         if self._next_part is _Part.CHUNKED_BODY and b"content-length" in headers:
             self.cycle.keep_alive = False  # A proxy may disagree on where the next request begins (RFC 9112, 6.1).
