@@ -27,7 +27,7 @@ __all__ = [
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/commands.txt")))
 """The commit of each release, which is also the name of its folder in tests/compatibility/releases."""
-LATEST_RELEASE = "51d716c7"
+LATEST_RELEASE = "cf45a514"
 """The release whose processes CI mixes with today's. `make test-all` also mixes the earlier ones."""
 
 
