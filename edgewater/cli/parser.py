@@ -77,6 +77,7 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         keywords["allow_abbrev"] = False
         super().__init__(*arguments, **keywords)
+        self.set_defaults(full_command=self.prog)  # A subcommand's value replaces that of its parent.
         self.subcommand_hints: dict[str, str] = {}
         """What to do instead, for subcommands that users expect but that do not exist."""
         self.add_argument(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from edgewater.errors import SettingsError, redact_url
@@ -16,6 +16,7 @@ from edgewater.settings.project import (
     get_project_file,
     has_project_table,
     read_configured_lake,
+    read_lake_setting,
 )
 
 __all__ = ["apply_project_settings", "require_settings_file"]
@@ -24,30 +25,32 @@ logger = logging.getLogger("edgewater.project")
 
 
 def apply_project_settings(arguments: argparse.Namespace, words: Sequence[str], *, is_service: bool) -> None:
-    """Set `arguments.config` to the project's file if the command may read it. Otherwise warn if that may surprise."""
+    """Set `arguments.config` to the project's file if the command may read it. Otherwise warn if that may surprise.
+
+    `arguments.skips_file_retention` is set if only the environment connects the file with the lake of `--lake`.
+    """
     file = get_project_file()
     if file is None or not has_project_table(file):
         return
 
-    directory = _find_named_directory(arguments, words, file)
+    options = {word.partition("=")[0] for word in words}
+    directory: Path | str | None = Path(arguments.dir) if "--dir" in options and arguments.dir else None
+    # The project's retention must not reach another lake, just as it must not reach another data folder.
+    if "--lake" in options and os.path.realpath(arguments.lake) != os.path.realpath(DATA_DIRECTORY / "lake"):
+        lake = str(arguments.lake)
+        directory = None if _is_project_lake(lake, file, read_configured_lake) else redact_url(lake)
+        # A shell may have the variable only for queries, which is no reason to delete anything there.
+        arguments.skips_file_retention = not _is_project_lake(lake, file, read_lake_setting)
+
     arguments.config = find_settings_file(None, directory)
     # To look at another data folder is nothing unusual, but a service would run for long without its settings.
     if arguments.config is None and (reason := explain_unused(file, directory if is_service else None)):
         logger.warning("%s", reason)
 
 
-def _find_named_directory(arguments: argparse.Namespace, words: Sequence[str], file: Path) -> Path | str | None:
-    """Return the data that the command line names, or None. The default of `--dir` differs between commands."""
-    options = {word.partition("=")[0] for word in words}
-    # The project's retention must not reach another lake, just as it must not reach another data folder.
-    if "--lake" in options and os.path.realpath(arguments.lake) != os.path.realpath(DATA_DIRECTORY / "lake"):
-        return None if _is_project_lake(str(arguments.lake), file) else redact_url(str(arguments.lake))
-    return Path(arguments.dir) if "--dir" in options and arguments.dir else None
-
-
-def _is_project_lake(location: str, file: Path) -> bool:
+def _is_project_lake(location: str, file: Path, read_lake: Callable[[Path], str | None]) -> bool:
     try:
-        configured = read_configured_lake(file)
+        configured = read_lake(file)
     except SettingsError:
         return False
     return configured is not None and os.path.realpath(configured) == os.path.realpath(location)

@@ -19,6 +19,8 @@ class CommandOptions:
 
     directory: Path | None = None
     config: Path | None = None
+    deletes_data: bool = False
+    """True if the command deletes or replaces stored data, so that its lake must not be guessed."""
 
 
 _options = [CommandOptions()]

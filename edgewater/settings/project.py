@@ -39,6 +39,7 @@ __all__ = [
     "get_project_file",
     "has_project_table",
     "read_configured_lake",
+    "read_lake_setting",
     "read_project_files",
     "read_project_timezone",
 ]
@@ -152,8 +153,11 @@ def read_project_timezone(file: Path | None) -> str | None:
 
 def read_configured_lake(file: Path | None) -> str | None:
     """Return `[worker] lake` from the environment or else from `file`. Raise SettingsError if the file is invalid."""
-    if location := os.environ.get(LAKE_VARIABLE):
-        return location
+    return os.environ.get(LAKE_VARIABLE) or read_lake_setting(file)
+
+
+def read_lake_setting(file: Path | None) -> str | None:
+    """Return `[worker] lake` of `file`, whatever the environment says. Raise SettingsError if the file is invalid."""
     if file is None or not os.path.exists(file):
         return None
     document = TomlFile.read(file)

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edgewater.errors import EdgewaterError, SettingsError, StopError
+from edgewater.errors import EdgewaterError, SettingsError, StopError, redact_url
 from edgewater.install_advice import advise_install
 from edgewater.settings.command_options import get_command_options
 from edgewater.settings.project import DATA_DIRECTORY, LAKE_VARIABLE, find_settings_file, read_configured_lake
@@ -97,6 +97,9 @@ def locate_lake(directory: Path) -> str | None:
 
     The first of these counts: a folder that the user has named, if it has a lake; what a running `up` reports; the
     environment; the settings file; and the default folders. `directory` may be a URL that was parsed as a path.
+
+    Raises:
+        StopError: The running command deletes or replaces data, and two lakes are candidates.
     """
     if directory.parts[:1] == ("s3:",):
         return "s3://" + "/".join(directory.parts[1:])
@@ -110,13 +113,29 @@ def locate_lake(directory: Path) -> str | None:
     if own is None and is_default and _is_lake(Path(LAKE_SUBFOLDER)):
         own = LAKE_SUBFOLDER  # `worker run` creates it there unless it is given another place.
     configured = _find_configured_lake(find_settings_file(options.config, directory))
+    if options.deletes_data and configured is not None:
+        # A mistyped `--dir` has not chosen between the settings' lake and that of the default folder.
+        _check_one_candidate(configured, own if directory.exists() else own or find_lake_of(DATA_DIRECTORY))
     if own is None or configured is None:
         return own or configured
-    if _is_same_place(own, configured) or _is_empty(configured):
-        return own  # Until `migrate` has run, the settings name a place without a lake.
+    if not _is_other_lake(configured, own):
+        return own
 
     _warn_once(f"the settings name the lake {configured}, so the one at {own} is not used; --dir selects it")
     return configured
+
+
+def _check_one_candidate(configured: str, own: str | None) -> None:
+    if own is not None and _is_other_lake(configured, own):
+        raise StopError(
+            f"the settings name the lake {redact_url(configured)}, but there is another at {redact_url(own)}; "
+            "this command deletes or replaces data, so name one of them with --dir, or with --lake if it has that"
+        )
+
+
+def _is_other_lake(configured: str, own: str) -> bool:
+    # Until `migrate` has run, the settings name a place without a lake.
+    return not _is_same_place(own, configured) and not _is_empty(configured)
 
 
 def _find_configured_lake(file: Path | None) -> str | None:

@@ -7,17 +7,19 @@ and the last line says which. It is 70 for a bug in Edgewater, which should be r
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import logging
 import os
+import shlex
 import sys
 from collections.abc import Callable
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from edgewater.errors import EdgewaterError
+from edgewater.errors import EdgewaterError, redact_url
 from edgewater.settings.loading import add_options, flags_from, load_settings
-from edgewater.settings.project import read_project_timezone
+from edgewater.settings.project import LAKE_VARIABLE, read_project_timezone
 from edgewater.system import tracing
 from edgewater.text.escaping import escape_lines, log_to_stderr
 from stream_jobs.hosting.process import EXIT_FAILED, run_worker
@@ -30,6 +32,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_worker_options", "run", "run_worker_and_exit"]
 
+_log = logging.getLogger("edgewater.worker")
+
 _REQUIRED_PACKAGES = ("faust", "deltalake", "pyarrow")
 """These are checked at startup, because they are not imported until the log has its topics."""
 
@@ -40,19 +44,37 @@ def add_worker_options(parser: argparse.ArgumentParser) -> None:
         "--config", type=Path, default=None, metavar="FILE.toml", help="settings file, section [worker]"
     )
     add_options(parser, WorkerSettings)
-    parser.set_defaults(run=run)
+    parser.set_defaults(run=run, skips_file_retention=False)
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run one worker until it receives a signal."""
     debug = getattr(arguments, "debug", False)
-    return run_worker_and_exit(
-        lambda: load_settings(
-            WorkerSettings, "worker", file=arguments.config, flags=flags_from(arguments, WorkerSettings)
-        ),
-        arguments.config,
-        debug=debug,
-    )
+    return run_worker_and_exit(lambda: _load_worker_settings(arguments), arguments.config, debug=debug)
+
+
+def _load_worker_settings(arguments: argparse.Namespace) -> WorkerSettings:
+    flags = flags_from(arguments, WorkerSettings)
+    settings = load_settings(WorkerSettings, "worker", file=arguments.config, flags=flags)
+    if not arguments.skips_file_retention:
+        return settings
+
+    retention = load_settings(WorkerSettings, "worker", flags=flags).retention
+    if retention != settings.retention:
+        _log.warning(
+            "the retention in %s is not used, because only %s names the lake %s; to apply it, give --config %s",
+            arguments.config,
+            LAKE_VARIABLE,
+            redact_url(settings.lake),
+            shlex.quote(str(arguments.config)),
+        )
+    return dataclasses.replace(settings, retention=retention)
+
+
+def _log_retention(settings: WorkerSettings, config: Path | None) -> None:
+    if config is not None or settings.retention:
+        lake = redact_url(settings.lake)
+        _log.info("settings file: %s; retention in %s: %s", config or "none", lake, settings.retention or "none")
 
 
 def run_worker_and_exit(
@@ -77,6 +99,7 @@ def run_worker_and_exit(
 
     try:
         loaded = settings()
+        _log_retention(loaded, config)
         start_closing_idle_databases()
         with share_status(loaded.status_log, reports_stop=False):  # The worker reports a clean stop itself.
             status = run_worker(loaded, begins, stays=stays, timezone=read_project_timezone(config))
