@@ -31,6 +31,9 @@ _HEAD_END = re.compile(rb"\n\r?\n")
 _LINE_END = re.compile(rb"\r?\n")
 _FOLDED_LINE_END = re.compile(rb"\r?\n[ \t]+")
 _CHUNKED_BODY_END = b"\r\n\r\n"
+_PADDING = b" \t"
+_NEEDS_NO_SLASH = re.compile(rb"[/ ]|\* |[A-Za-z][A-Za-z0-9+.-]*://")
+"""The beginning of a path, of an empty target, of `*` or of a full URL."""
 
 
 class _Part(enum.Enum):
@@ -52,6 +55,8 @@ class BoundedProtocol(HttpToolsProtocol):
         self._next_part = _Part.HEAD
         self._body_bytes_left = 0
         self._bytes_since_chunk_data = 0
+        self.is_refused = False
+        """Whether the parser has answered the last request with 400, which also closes the connection."""
         self.disconnect: asyncio.Future[None] = self.loop.create_future()
         """Done once the connection is lost. Waiting for ASGI's event instead would take a task for each request."""
 
@@ -92,7 +97,12 @@ class BoundedProtocol(HttpToolsProtocol):
         if self._next_part is not _Part.HEAD and self.cycle.response_started:
             self.transport.close()
         else:
+            self.is_refused = True
+            self.on_refusal(RefusedRequestError(400, reason))
             self.send_400_response(reason)
+
+    def on_refusal(self, error: RefusedRequestError) -> None:
+        """Let a subclass count a request that the parser refuses. The error quotes nothing from the request."""
 
     def _take_piece(self) -> bytes | bytearray:
         """Remove and return the next bytes for the parser, if there are enough. They belong to a single request."""
@@ -167,14 +177,30 @@ class BoundedProtocol(HttpToolsProtocol):
 
 
 def _normalize_head(head: bytes) -> bytes:
-    """Return the head without what h11 tolerates and httptools does not: bare LF, folded lines and repeated lines.
+    """Return the head without what h11 tolerates and httptools does not.
 
+    That is a path without its first slash, bare LF, folded, padded and repeated lines, and a length that is repeated.
     `Upgrade` is removed too, because httptools would skip the body. Java's client sends it by default, to offer HTTP/2.
     """
-    lines = _LINE_END.split(_FOLDED_LINE_END.sub(b" ", head))
-    request_line, *header_lines = dict.fromkeys(lines)
-    kept_lines = [line for line in header_lines if line and not line.lower().startswith(b"upgrade:")]
-    return b"\r\n".join([request_line, *kept_lines]) + b"\r\n\r\n"
+    request_line, *header_lines = _LINE_END.split(_FOLDED_LINE_END.sub(b" ", head))
+    lines = [_add_first_slash(request_line)]
+    for line in header_lines:
+        name, _, value = line.lower().partition(b":")
+        if name == b"content-length":
+            # Equal lengths become equal lines. Different ones stay apart, so httptools refuses them.
+            lines += [b"content-length: " + length.strip(_PADDING) for length in value.split(b",")]
+        elif line and name != b"upgrade":
+            lines.append(line.rstrip(_PADDING))
+
+    return b"\r\n".join(dict.fromkeys(lines)) + b"\r\n\r\n"
+
+
+def _add_first_slash(request_line: bytes) -> bytes:
+    """Some weather stations send the path as their user typed it, which may be without a slash."""
+    method, _, rest = request_line.partition(b" ")
+    if method == b"CONNECT" or _NEEDS_NO_SLASH.match(rest):
+        return request_line
+    return b"%b /%b" % (method, rest)
 
 
 def _check_headers(headers: list[tuple[bytes, bytes]], version: str) -> None:

@@ -34,6 +34,10 @@ ACCEPTED = {
     "bare line feeds": b"POST /write HTTP/1.1\nHost: x\nContent-Length: 5\n\nhello",
     "folded header": POST + b"Authorization: Token\r\n  abc\r\n" + SIZED,
     "repeated length": POST + b"Content-Length: 5\r\n" + SIZED,
+    "length in two spellings": POST + b"content-length:5 \r\n" + SIZED,
+    "list of equal lengths": POST + b"Content-Length: 5, 5\r\n\r\nhello",
+    "padded encoding": POST + b"Transfer-Encoding: chunked\t\r\n\r\n" + CHUNKS,
+    "asterisk": b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n",
     "escapes": b"GET /a%20b//c#d?t=1&u=%2F HTTP/1.1\r\nHost: x\r\n\r\n",
     "close": POST + b"Connection: close\r\n" + SIZED,
     "version 1.0": b"POST /write HTTP/1.0\r\nExpect: 100-continue\r\n" + SIZED,
@@ -42,6 +46,10 @@ REFUSED = {
     "no host": b"GET / HTTP/1.1\r\n\r\n",
     "two hosts": POST + b"Host: y\r\n\r\n",
     "two lengths": POST + b"Content-Length: 4\r\n" + SIZED,
+    "list of different lengths": POST + b"Content-Length: 5, 4\r\n\r\nhello",
+    "length and an empty one": POST + b"Content-Length:\r\n" + SIZED,
+    "no target": b"GET HTTP/1.1\r\nHost: x\r\n\r\n",
+    "empty target": b"GET  HTTP/1.1\r\nHost: x\r\n\r\n",
     "negative length": POST + b"Content-Length: -5\r\n\r\n",
     "gzip as transfer encoding": POST + b"Transfer-Encoding: gzip, chunked\r\n\r\n" + CHUNKS,
     "space before colon": POST + b"Content-Length : 5\r\n\r\nhello",
@@ -149,6 +157,24 @@ def test_request_and_the_next_one_are_read_as_with_h11_however_they_are_split(ca
 def test_malformed_request_is_refused_after_the_answer_to_the_one_before(case, protocol_class):
     connection = exchange(NEXT + REFUSED[case], None, protocol_class)
     assert (connection.statuses, len(connection.requests), connection.is_closed) == ([204, 400], 1, True)
+
+
+@pytest.mark.parametrize("target", [b"weather/roof?wind=2", b"?wind=2", b"a:80/b", b"*a", b"a?next=http://x/b"])
+def test_path_without_its_first_slash_is_read_as_with_h11(target):
+    request = b"POST %b HTTP/1.1\r\nHost: x\r\n%b" % (target, SIZED)
+    [(method, path, *rest)] = exchange(request, None, H11Protocol).requests
+    assert exchange(request).requests == [(method, f"/{path}", *rest)]
+
+
+def test_full_url_is_read_as_its_path():
+    assert exchange(b"GET http://x/a/b?t=1 HTTP/1.1\r\nHost: x\r\n\r\n").requests[0][1:3] == ("/a/b", b"t=1")
+
+
+@pytest.mark.parametrize(
+    "head", [POST + b"A: \x01\r\n", POST + b"Content-Length: 5\x0b\r\n", b"POST write HTTP/2.0\r\nHost: x\r\n"]
+)
+def test_control_character_or_other_version_is_refused(head):
+    assert exchange(head + SIZED).statuses == [400]
 
 
 def test_connect_is_refused():
