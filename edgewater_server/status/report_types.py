@@ -100,7 +100,7 @@ class BrokerConnection(TypedDict):
 
 
 class HttpStats(TypedDict):
-    """The HTTP requests of a mapping. If `mapping` is "", they are those that had no valid token."""
+    """The HTTP requests of a mapping. If `mapping` is "", they are those without a valid token or valid HTTP."""
 
     mapping: str
     url: str

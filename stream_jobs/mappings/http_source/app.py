@@ -143,7 +143,15 @@ class HttpApp:
 
         response = _report_result(write, mapping, headers.get(b"user-agent", ""))
         self._writes.mark_answered(write, response.status)
+        if write.has_succeeded:
+            self._counters.record_success(mapping.name)
+        else:
+            self._counters.record_rejection(mapping.name, client, _summarize_rejection(write, mapping))
         return response
+
+    def record_invalid_request(self, client: str, error: RefusedRequestError) -> None:
+        """Count a request that the parser has refused. It belongs to no mapping."""
+        self._counters.record_refusal("", client, error)
 
     def _may_write(self, mapping: Mapping) -> bool:
         # A request that began before its mapping was renamed or removed follows the port's other mappings.
@@ -240,3 +248,10 @@ def _report_result(write: Write, mapping: Mapping, user_agent: str) -> Response:
         # Telegraf looks for these words, and then does not send the batch again.
         return Response.for_error(400, f"partial write: {reasons}; dropped={write.rejected}")
     return Response.for_error(400, reasons)
+
+
+def _summarize_rejection(write: Write, mapping: Mapping) -> str:
+    """Return the reason for a 400 as the status shows it, with only the first of the bad lines."""
+    if mapping.format == "influx":
+        return f"partial write ({write.rejected:,} rejected, any other lines stored): {write.reasons[0]}"
+    return write.reasons[0]

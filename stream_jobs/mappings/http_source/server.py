@@ -22,6 +22,7 @@ from edgewater.system.network.listen_addresses import format_host_port
 
 from .app import HttpApp, Receive, Response
 from .protocol import BoundedProtocol
+from .refusals import RefusedRequestError
 from .relay import ConnectionRelay
 
 __all__ = ["HttpServer"]
@@ -105,10 +106,14 @@ class HttpServer:
         self.relay_address = (relay.own_host, bound_port) if relay.own_host else None
         self.url = f"{scheme}://{format_host_port(host, bound_port)}"
 
+        class CountingProtocol(_TimedProtocol):  # uvicorn takes a class, and passes it no arguments of ours.
+            def on_refusal(self, error: RefusedRequestError) -> None:
+                app.record_invalid_request(self.client[0] if self.client else "", error)
+
         config = uvicorn.Config(
             self._serve_request,
             interface="asgi3",
-            http=_TimedProtocol,
+            http=CountingProtocol,
             ws="none",
             lifespan="off",
             log_config=None,
@@ -163,6 +168,9 @@ class HttpServer:
 
     async def _serve_request(self, scope: Any, receive: Receive, send: Any) -> None:
         connection: _TimedProtocol = scope["state"]["connection"]
+        if connection.is_refused:
+            return  # A malformed body came with the head, so the parser has answered and counted the request.
+
         connections = self._server.server_state.connections
         connection.stop_idle_timer()
         is_overloaded = len(connections) > CONNECTIONS_MAX

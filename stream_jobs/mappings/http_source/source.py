@@ -107,6 +107,7 @@ class HttpSource(MappingSource):
                 self._replaced[handler] = arrived_by_s
 
         self.handlers = handlers
+        self._counters.set_mappings(handlers, earlier_names)
         earlier_retries = self._retries.copy()
         for name in handlers:  # A renamed mapping has the same senders.
             self._retries[name] = earlier_retries.get(earlier_names.get(name, "")) or RetryMemory(self._context.clock)
@@ -362,11 +363,12 @@ class HttpSource(MappingSource):
         self.is_closed = True
 
     def add_to_status(self, status: MappingStatus) -> None:
+        counts = self._counters.get_counts("")
         status.http = {
             "url": self.server.url,
             "buffered_bytes": self.queue.buffered_bytes,
-            "refused": self._counters.refusals[""],
-            "last_refusal": self._counters.last_refusals.get("", ""),
+            "refused": counts.refused,
+            "last_refusal": counts.last_refusal,
         }
 
     def add_to_entry(self, entry: MappingEntry) -> None:
@@ -374,8 +376,13 @@ class HttpSource(MappingSource):
         writes = [*self.queue.admitted[name].copy(), *self._unflushed, *self._flushed]
         entry["http"] = self.server.url
         entry["unacknowledged"] = sum(write.mapping == name for write in writes)
-        entry["refused"] = self._counters.refusals[name]
-        entry["last_refusal"] = self._counters.last_refusals.get(name, "")
+
+        counts = self._counters.get_counts(name)
+        # `status` shows these two as accepted. The handler's own also include the requests that got 400 or 503.
+        entry["messages"] = counts.accepted
+        entry["last_message_at"] = counts.last_accepted_at_s
+        entry["refused"] = counts.refused
+        entry["last_refusal"] = counts.last_refusal
         if name in self._access.problems:
             entry["outage"] = "its token file is not valid"
 

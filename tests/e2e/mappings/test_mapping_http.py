@@ -180,6 +180,28 @@ def test_token_is_accepted_in_every_form_and_recorded_nowhere(serve, embedded_lo
     assert "secret-of" not in f"{caplog.text} {report} {mappings.get_status()} {letters}"
 
 
+def test_status_counts_each_request_that_the_parser_refuses_once_and_without_its_url(serve, tmp_path, caplog, capsys):
+    mappings = serve()
+    head = f"POST hooks/pump?token={TOKENS['hook']} HTTP/1.1\r\nHost: x\r\n".encode()
+    for request, status in (
+        (head + b"Content-Length: 1\r\ncontent-length: 1\r\n\r\n7", 204),
+        (b"POST /write HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nfive\r\n\r\n", 400),
+        (head + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n7", 400),
+        (head + b"Content-Length: 1\r\n\r\n7", 204),
+    ):
+        with HttpCaller(mappings.port) as caller:
+            caller.send(request)
+            assert caller.answer().status == status
+    until(lambda: mappings.get_status("hook")["messages"] == 2)
+
+    main(["status", "--dir", str(tmp_path)])
+    report = capsys.readouterr().out
+    table = {line.split()[0]: " ".join(line.split()[2:]) for line in report.splitlines() if mappings.url in line}
+    assert table["(none)"] == "0 - 2 400 to 127.0.0.1: the request is not valid HTTP"
+    assert "answered 400" not in str(mappings.get_status()["alarms"])
+    assert "secret-of" not in f"{caplog.text} {report} {mappings.get_status()}"
+
+
 def test_body_beyond_a_bound_is_refused_as_a_whole(serve, embedded_log, monkeypatch):
     mappings = serve(http_body_bytes_max=100_000)
     large = make_lines("a", 5000).encode()

@@ -128,6 +128,9 @@ class Harness:
         self.store()
         return request.result()
 
+    def get_entry(self, mapping):
+        return next(entry for entry in self.service._sources.describe().mappings if entry["mapping"] == mapping)
+
     def time_out(self, *arguments):
         """Send a request whose client gives up before the log has its rows."""
         request = self.send(*arguments)
@@ -201,6 +204,39 @@ def test_retry_after_a_rename_of_its_mapping_is_stored_once(harness):
 
     assert harness.call("influx", make_lines(range(3))).status == 204
     assert harness.rows == expect_rows(range(3))
+
+
+def test_request_that_gets_400_after_decoding_counts_as_refused_and_not_as_accepted(harness):
+    responses = [harness.call("named", b'{"flow": %d}' % number, "/pump") for number in range(3)]
+
+    entry = harness.get_entry("named")
+    assert [response.status for response in responses] == [400] * 3
+    assert (entry["messages"], entry["last_message_at"], entry["refused"]) == (0, None, 3)
+    assert entry["last_refusal"].endswith(json.loads(responses[-1].body)["error"])
+
+
+def test_partial_write_counts_once_and_says_that_its_other_lines_are_stored(harness):
+    body = make_lines([1]) + b"bad\n" + make_lines([2]) + b"worse\n"
+    assert [harness.call("influx", body, agent="Telegraf").status for _ in range(2)] == [400, 204]
+
+    entry = harness.get_entry("influx")
+    assert (entry["messages"], entry["refused"], harness.rows) == (1, 1, expect_rows([1, 2]))
+    assert "partial write (2 rejected, any other lines stored): line 2" in entry["last_refusal"]
+
+
+def test_counts_follow_a_rename_and_stay_with_an_unchanged_mapping(harness):
+    for mapping in ("influx", "other"):
+        assert [harness.call(mapping, body).status for body in (make_lines([1]), b"bad")] == [204, 400]
+    pending = harness.send("influx", make_lines([2]))
+
+    renamed = harness.text.replace('name = "influx"', 'name = "telegraf"')
+    harness.service._sources.set_mappings(parse_mappings(Path("m.toml"), renamed))
+    harness.serve_turns()
+    harness.store()
+
+    entries = [harness.get_entry(mapping) for mapping in ("telegraf", "other")]
+    assert pending.result().status == 204
+    assert [(entry["messages"], entry["refused"]) for entry in entries] == [(2, 1), (1, 1)]
 
 
 def test_shutdown_decodes_the_admitted_requests_and_refuses_new_ones(harness, monkeypatch):
