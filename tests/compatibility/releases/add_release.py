@@ -65,6 +65,8 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "customers", "write_customers_sample.py"),
         (FIRST_DAY, samples / "meters", "write_meters_sample.py"),
         (FIRST_DAY, samples / "unattended", "write_unattended_sample.py"),
+        (FIRST_DAY, samples / "controls", "write_controls_sample.py"),
+        (FIRST_DAY, samples / "hosts", "write_hosts_sample.py"),
         (FIRST_DAY, samples / "project", "write_project_sample.py", "1"),
         (DAY_AFTER_JUMP, samples / "project", "write_project_sample.py", "2"),
     ):

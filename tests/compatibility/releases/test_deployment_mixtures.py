@@ -33,7 +33,10 @@ def tank():
     [
         "ce631682",
         "7dff7b80",
-        *(pytest.param(commit, marks=pytest.mark.extended) for commit in ("a9dbad88", "f47f83a9", "1c86a67c")),
+        *(
+            pytest.param(commit, marks=pytest.mark.extended)
+            for commit in ("a9dbad88", "f47f83a9", "1c86a67c", "51d716c7")
+        ),
         LATEST_RELEASE,
     ],
 )

@@ -17,7 +17,15 @@ from tests.compatibility.releases.test_plant import running
 from tests.compatibility.releases.write_derived_sample import DASHBOARD, RESULTS, append_readings
 from tests.support.wait import DEADLINE_S, until
 
-DAYS_LEFT = {"ce631682": 36, "7dff7b80": 29, "a9dbad88": 29, "f47f83a9": 29, "1c86a67c": 29, "51d716c7": 29}
+DAYS_LEFT = {
+    "ce631682": 36,
+    "7dff7b80": 29,
+    "a9dbad88": 29,
+    "f47f83a9": 29,
+    "1c86a67c": 29,
+    "51d716c7": 29,
+    "cf45a514": 29,
+}
 """The days of readings that each release's retention had left when the sample was taken."""
 ONE_DAY_MORE = [(101, 101), (101, 25.25), (101, 100), (101, 2020), (202, 2020)]
 
@@ -45,7 +53,7 @@ def test_frozen_results_are_read_although_their_readings_are_gone(release, folde
     ("sample", "kind"),
     [
         pytest.param(release, kind, id=f"{release.name}-{kind}")
-        for kind in ("derived", "plant", "customers", "meters", "unattended")
+        for kind in ("derived", "plant", "customers", "meters", "unattended", "controls")
         for release in releases_with(f"{kind}.tar.xz")
         if release.name != "b4a9e3b"  # It stored no fingerprints.
     ],
