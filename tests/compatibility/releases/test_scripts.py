@@ -22,7 +22,7 @@ PAGES = {
     "f47f83a9": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
     "1c86a67c": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
     "51d716c7": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
-    "cf45a514": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
+    "cf45a514": ["controls", "deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
 }
 
 

@@ -102,7 +102,7 @@ def main() -> None:
         Path("boiler.py").write_text(FUNCTION.replace('"old"', '"new"'))
         with running("deploy", "boiler.py", "--trial", "8s", "--dir", "data", ready=""):
             until(lambda: any(code == "new" for code, *_ in read_outputs()), "a device tries revision 4")
-    assert sorted(code for code, *_ in read_outputs()) == ["new", "old"]
+    assert sorted(code for code, *_ in read_outputs()) == ["new", "old"], read_outputs()
     remove_machine_files()
 
 
