@@ -29,7 +29,7 @@ from lake.views.wide_selection import select_wide_columns
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["prepare_query", "resolve_names"]
+__all__ = ["prepare_query", "resolve_names", "start_time_limit"]
 
 _HAS_FILTER = re.compile(r"\bwhere\b", re.IGNORECASE)
 _LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
@@ -52,7 +52,7 @@ def prepare_query(
     if _HAS_FILTER.search(sql):
         from lake.planner.time_filters import restrict_times
 
-        limits = _start_time_limit(limits)
+        limits = start_time_limit(limits)
         relations = restrict_times(snapshot, relations, sql, parameters, limits)
     sql = name_macro_inputs(sql)
 
@@ -60,14 +60,14 @@ def prepare_query(
     if reads_view and WIDE not in snapshot.tables and re.search(r"\b(limit|fetch)\b", sql, re.IGNORECASE):
         from lake.views.wide_range import restrict_wide
 
-        limits = _start_time_limit(limits)
+        limits = start_time_limit(limits)
         relations, sql = restrict_wide(snapshot, relations, sql, parameters, limits)
 
     relations, sql = allow_second_reads(relations, sql)
     return relations, sql, parameters, limits
 
 
-def _start_time_limit(limits: QueryLimits) -> QueryLimits:
+def start_time_limit(limits: QueryLimits) -> QueryLimits:
     """Return limits that the statement shares with the queries which restrict its tables."""
     return limits if limits.started_s is not None else replace(limits, started_s=time.monotonic())
 

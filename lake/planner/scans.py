@@ -1,7 +1,7 @@
 """Plan `Table.scan()`, which reads a table or a view without SQL.
 
 Guarantees: rows that have a time are sorted by device and time. The scan sorts them and the views do not, because jobs
-read the views too.
+read the views too. A table is sorted in ranges (see `scan_ranges.py`), and a view as a whole.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import pyarrow as pa
 from edgewater.errors import RejectError, quote_value
 from lake.planner.expired_rows import explain_expired_time
 from lake.planner.expiry_notes import list_inputs
-from lake.planner.name_resolution import prepare_query
+from lake.planner.name_resolution import prepare_query, start_time_limit
+from lake.planner.scan_ranges import Filter, Select, split_into_ranges
 from lake.query.timestamps import parse_timestamp
 from lake.snapshots.wide_view import WIDE
 from lake.tables.schema import arrow_schema
@@ -24,9 +25,10 @@ from lake.views.table_listing import is_view
 
 if TYPE_CHECKING:
     from lake.query.limits import QueryLimits
+    from lake.query.relations import Relation
     from lake.snapshots.internal_snapshot import InternalSnapshot, PreparedQuery
 
-__all__ = ["describe_table", "explain_expired_scan", "is_computed", "prepare_scan"]
+__all__ = ["describe_table", "explain_expired_scan", "is_computed", "prepare_scan", "prepare_scan_ranges"]
 
 _Condition = tuple[str, str, object]
 """A column, an operator and a value."""
@@ -60,7 +62,41 @@ def prepare_scan(
     end: datetime | str | None,
     limits: QueryLimits,
 ) -> PreparedQuery:
-    """Return the arguments with which the engine runs a scan."""
+    """Return the arguments with which the engine runs a scan as one query."""
+    select, relation = _plan_scan(snapshot, name, columns, device, start, end, limits)
+    if relation is None:
+        return prepare_query(snapshot, select.sql, select.parameters, limits)
+    return [relation], select.sql, select.parameters, limits
+
+
+def prepare_scan_ranges(
+    snapshot: InternalSnapshot,
+    name: str,
+    columns: Sequence[str] | None,
+    device: str | None,
+    start: datetime | str | None,
+    end: datetime | str | None,
+    limits: QueryLimits,
+) -> list[PreparedQuery]:
+    """Return queries that need little memory, and whose results in turn are the scan's. They share one time limit."""
+    select, relation = _plan_scan(snapshot, name, columns, device, start, end, limits)
+    if relation is None:
+        return [prepare_query(snapshot, select.sql, select.parameters, limits)]
+
+    limits = start_time_limit(limits)
+    return [([relation], part.sql, part.parameters, limits) for part in split_into_ranges(select, relation, limits)]
+
+
+def _plan_scan(
+    snapshot: InternalSnapshot,
+    name: str,
+    columns: Sequence[str] | None,
+    device: str | None,
+    start: datetime | str | None,
+    end: datetime | str | None,
+    limits: QueryLimits,
+) -> tuple[Select, Relation | None]:
+    """Return the statement of a scan and the table that it reads, or None for rows that are computed."""
     is_stored = not is_computed(snapshot, name)
     is_wide = name == WIDE and not is_stored
     schema = _describe_whole_wide(snapshot) if is_wide else describe_table(snapshot, name, limits)
@@ -73,14 +109,14 @@ def prepare_scan(
                 f"table {name} has no column {quote_value(column)}; its columns are {', '.join(sorted(existing))}"
             )
 
-    sql, parameters = _build_select(name, columns, conditions, _choose_order(schema))
+    select = Select(name, columns, _build_filters(name, conditions), _choose_order(schema))
     if not is_stored or snapshot.find_merged_tables([name]):
-        return prepare_query(snapshot, sql, parameters, limits)
+        return select, None
 
     # In a mergeable table, only key columns can prune files, because the others change when partial rows are merged.
     keys = {column.name for column in snapshot.columns(name) if column.fold in (None, "key")}
     key_conditions = [(column, operator, value) for column, operator, value in conditions if column in keys]
-    return [snapshot.relation(name, key_conditions)], sql, parameters, limits
+    return select, snapshot.relation(name, key_conditions)
 
 
 def explain_expired_scan(snapshot: InternalSnapshot, name: str, earliest: datetime | str | None) -> str:
@@ -124,24 +160,12 @@ def _choose_order(schema: pa.Schema) -> list[str]:
     return [column for column in order if column in schema.names]
 
 
-def _build_select(
-    name: str, columns: Sequence[str] | None, conditions: Sequence[_Condition], order: Sequence[str]
-) -> tuple[str, list[object]]:
-    """Return a SELECT of `columns` (None for all), and its parameters."""
+def _build_filters(name: str, conditions: Sequence[_Condition]) -> list[Filter]:
     filters = []
-    parameters = []
     for column, operator, value in conditions:
         if name == WIDE and isinstance(value, str):
             # If there are too many names, `wide` has the columns of the devices in the query's text.
-            filters.append(f"{quote_identifier(column)} {operator} {quote_literal(value)}")
+            filters.append(Filter(f"{quote_identifier(column)} {operator} {quote_literal(value)}"))
         else:
-            filters.append(f"{quote_identifier(column)} {operator} ?")
-            parameters.append(value)
-
-    selected = "*" if columns is None else ", ".join(map(quote_identifier, columns))
-    sql = f"SELECT {selected} FROM {quote_identifier(name)}"  # noqa: S608 - names are quoted
-    if filters:
-        sql += f" WHERE {' AND '.join(filters)}"
-    if order:
-        sql += f" ORDER BY {', '.join(map(quote_identifier, order))}"
-    return sql, parameters
+            filters.append(Filter(f"{quote_identifier(column)} {operator} ?", (value,)))
+    return filters

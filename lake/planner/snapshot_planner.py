@@ -57,6 +57,20 @@ class SnapshotPlanner:
 
         return prepare_scan(snapshot, table, columns, device, start, end, limits)
 
+    def prepare_scan_ranges(
+        self,
+        snapshot: InternalSnapshot,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> list[PreparedQuery]:
+        from lake.planner.scans import prepare_scan_ranges
+
+        return prepare_scan_ranges(snapshot, table, columns, device, start, end, limits)
+
     def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str:
         from lake.planner.scans import explain_expired_scan
 

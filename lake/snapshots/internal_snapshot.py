@@ -71,6 +71,17 @@ class QueryPlanner(Protocol):
         limits: QueryLimits,
     ) -> PreparedQuery: ...
 
+    def prepare_scan_ranges(
+        self,
+        snapshot: InternalSnapshot,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> list[PreparedQuery]: ...
+
     def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str: ...
 
     def create_merger(self, snapshot: InternalSnapshot) -> MergedViews: ...
@@ -330,17 +341,18 @@ class Table:
         Raises:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
-        from lake.query.engine import QueryLimits, run_query
+        from lake.query.engine import QueryLimits
+        from lake.query.query_sequence import run_sequence
         from lake.query.result import Result
         from lake.query.timestamps import parse_timestamp
 
         snapshot = self._snapshot.with_timezone(timezone)
         start, end = (None if bound is None else parse_timestamp(bound, snapshot.timezone) for bound in (start, end))
         limits = QueryLimits(timezone=snapshot.timezone)
-        is_planned = self._is_view or bool(self._snapshot.find_merged_tables([self.name]))
-        result = run_query(*self.prepare_scan(columns, device, start, end, limits), keep=is_planned)
+        queries = snapshot.planner.prepare_scan_ranges(self._snapshot, self.name, columns, device, start, end, limits)
+        rows = run_sequence(queries, limits)
         note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
-        return Result(result.arrow(), note)
+        return Result(rows, note)
 
     def prepare_scan(
         self,
@@ -350,7 +362,7 @@ class Table:
         end: datetime | str | None,
         limits: QueryLimits,
     ) -> PreparedQuery:
-        """Return the arguments with which the engine runs `scan()`."""
+        """Return the arguments with which the engine runs `scan()` as one query, which sorts all rows at once."""
         return self._snapshot.planner.prepare_scan(self._snapshot, self.name, columns, device, start, end, limits)
 
 

@@ -20,12 +20,13 @@ from edgewater_server import network_sql
 from lake.api import Lake
 from lake.planner.expiry_notes import add_note, explain_expired
 from lake.planner.name_resolution import prepare_query
-from lake.planner.scans import describe_table, explain_expired_scan
+from lake.planner.scans import describe_table, explain_expired_scan, prepare_scan_ranges
 from lake.query import remote_messages as messages
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import ResultStream, stream_query
 from lake.query.limits import QueryLimits
 from lake.query.parameters import decode_parameters
+from lake.query.query_sequence import stream_sequence
 from lake.query.result import BatchStream
 from lake.snapshot import unwrap_snapshot
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -65,9 +66,11 @@ def run_command(
     table = snapshot.table(command.table)
     if isinstance(command, messages.DescribeTable):
         return _provide(describe_table(snapshot, table.name, limits).empty_table())
-    prepared = table.prepare_scan(command.columns, command.device, command.start, command.end, limits)
+    queries = prepare_scan_ranges(
+        snapshot, table.name, command.columns, command.device, command.start, command.end, limits
+    )
     note = explain_expired_scan(snapshot.with_timezone(limits.timezone), table.name, command.start or command.end)
-    return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)
+    return add_note(stream_sequence(queries, BATCH_ROWS), note)
 
 
 def _start_query(

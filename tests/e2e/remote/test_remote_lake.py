@@ -410,8 +410,6 @@ def test_consoles_limits_apply_whatever_the_client_allows(remote: lake.Lake, mon
     monkeypatch.setattr(network_sql, "TIMEOUT_S", 1e-9)
     with pytest.raises(QueryTimeoutError, match="only on the server itself"):
         remote.query(ENDLESS, timeout_s=999)
-    # The table is too small to reach the limit by itself.
-    monkeypatch.setattr(lake.Table, "prepare_scan", lambda *arguments: ([], ENDLESS, None, arguments[-1]))
     with pytest.raises(QueryTimeoutError):
         table.scan()
 

@@ -354,7 +354,7 @@ def test_scan_skips_files_by_their_statistics(snapshot: lake.Snapshot, monkeypat
         read.append(len(relations[0].files or []))
         return run_query(relations, *arguments, **options)
 
-    monkeypatch.setattr("lake.query.engine.run_query", counting)
+    monkeypatch.setattr("lake.query.query_sequence.run_query", counting)
     assert snapshot.scan("readings", device="pi4").num_rows == 200
     assert snapshot.scan("readings", start=datetime(2100, 1, 1, tzinfo=UTC)).num_rows == 0
     assert snapshot.scan("readings", end=datetime(2000, 1, 1, tzinfo=UTC)).num_rows == 0
