@@ -1,0 +1,105 @@
+"""Measure the peak memory and the CPU time of `scan()`, beside an unsorted query and the scans of earlier releases.
+
+python benchmarks/scans.py [--quick]
+
+Each figure is from a new process, and includes its start. The releases come from the git history: 0.7 did not sort, and
+0.8 sorted all rows at once. `--quick` leaves them out.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import sys
+import tempfile
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import lake
+from benchmarks.support.measure import Usage, row, run_measured
+from tests.support.services.released_wheels import export_source
+
+ROOT = Path(__file__).resolve().parents[1]
+RELEASES = {"0.7": "51d716c7", "0.8": "cf45a514"}
+START_US = 1_767_225_600_000_000
+TIME = pa.timestamp("us", tz="UTC")
+DEVICES = 100
+COMMITS = 20
+PICTURE_BYTES = 100_000
+
+
+def fill_lake(folder: Path, readings: int, pictures: int) -> None:
+    """Store readings in the order of time, and one camera's pictures in files whose times overlap."""
+    rng = random.Random(1)
+    count = readings // COMMITS
+    devices = pa.array([f"pump-{number:03}" for number in range(DEVICES)] * (count // DEVICES))
+
+    with lake.open(folder, create=True) as opened:
+        for part in range(COMMITS):
+            seq = pc.divide(pa.array(range(part * count, (part + 1) * count)), DEVICES)
+            times = pc.add(pc.multiply(seq, 10_000_000), START_US).cast(TIME)
+            names = pa.repeat("temperature", count)
+            values = pc.random(count, initializer=part)
+            rows = pa.table({"ts": times, "device": devices, "name": names, "value": values, "seq": seq})
+
+            minutes = range(part, pictures, COMMITS)
+            photos = {
+                "ts": pa.array([START_US + minute * 60_000_000 for minute in minutes], TIME),
+                "device": ["gate"] * len(minutes),
+                "picture": [rng.randbytes(PICTURE_BYTES) for _ in minutes],
+            }
+            opened.commit({"readings": rows, "photos": pa.table(photos)})
+
+
+def measure(source: Path, folder: Path, call: str, rows: int) -> Usage:
+    """Run `call` on the lake in `folder`, with the code in `source`."""
+    program = f"import lake; print(lake.open({str(folder)!r}).{call}.arrow().num_rows)"
+    lines, usage = run_measured([sys.executable, "-c", program], source, {**os.environ, "PYTHONPATH": str(source)})
+    if lines != [str(rows)]:
+        sys.exit(f"{call} in {source} returned {lines} rows instead of {rows}")
+    return usage
+
+
+def compare(label: str, folder: Path, table: str, column: str | None, rows: int, releases: dict[str, Path]) -> None:
+    """Print the usage of the checkout's scan, and its ratio to that of each other way to read the rows."""
+    scan = f"table({table!r}).scan({[column] if column else None})"
+    own = measure(ROOT, folder, scan, rows)
+    query = f"query('SELECT {column or '*'} FROM {table}')"  # noqa: S608 - constants
+    others = {"unsorted query": measure(ROOT, folder, query, rows)}
+    for version, source in releases.items():
+        others[f"`scan()` of {version}"] = measure(source, folder, scan, rows)
+
+    print(row(label, "`scan()`", own.peak_mb, own.cpu_s, "", ""))
+    for name, other in others.items():
+        print(row("", name, other.peak_mb, other.cpu_s, own.peak_mb / other.peak_mb, own.cpu_s / other.cpu_s))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="a small lake, to see that it works")
+    is_quick = parser.parse_args().quick
+    readings, pictures = (20_000, 40) if is_quick else (10_000_000, 4320)
+
+    with tempfile.TemporaryDirectory() as work:
+        folder = Path(work, "lake")
+        fill_lake(folder, readings, pictures)
+        releases = {}
+        if not is_quick:
+            releases = {version: export_source(commit, Path(work, commit)) for version, commit in RELEASES.items()}
+        for source in (ROOT, *releases.values()):
+            measure(source, folder, "table('photos').scan(['ts'])", pictures)  # This compiles the source.
+
+        print(row("rows", "read by", "peak MB", "CPU s", "memory of `scan()`, ratio", "CPU of `scan()`, ratio"))
+        print(row(*["---"] * 6))
+        compare(f"one column of {readings:,} readings", folder, "readings", "value", readings, releases)
+        compare("all their columns", folder, "readings", None, readings, releases)
+        compare(f"{pictures:,} pictures", folder, "photos", None, pictures, releases)
+
+
+if __name__ == "__main__":
+    main()
