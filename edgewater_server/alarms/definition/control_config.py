@@ -77,8 +77,9 @@ class ControlParser:
             table.fail(f"a control cannot be named {quote_value(name)}; use 1 to 64 letters, digits, '_', '.', '-'")
         if ("call" in table) == ("mqtt" in table):
             table.fail(f'[controls.{name}] needs either call = "FUNCTION" or mqtt = "TOPIC"')
-        if "hand_for" in table and "default" not in table:
-            table.fail("hand_for needs a default to return to; add default = ..., or remove hand_for", "hand_for")
+        for key in ("hand_for", "set_for"):
+            if key in table and "default" not in table:
+                table.fail(f"{key} needs a default to return to; add default = ..., or remove {key}", key)
 
         control = Control(
             name=name,
@@ -87,6 +88,7 @@ class ControlParser:
             repeat_s=parse_seconds(table, "repeat", between=_DURATIONS) if "repeat" in table else 0.0,
             hand_for_s=parse_seconds(table, "hand_for", "2h", between=_DURATIONS),
             expires_s=parse_seconds(table, "expires", "10m", between=_DURATIONS),
+            set_for_s=parse_seconds(table, "set_for", between=_DURATIONS) if "set_for" in table else 0.0,
             users=table.texts("users"),
             **(self._parse_call(table) if "call" in table else self._parse_mqtt(table)),
             **_parse_payloads(table),

@@ -57,6 +57,8 @@ class Control:
     """0 means that a confirmed value is not sent again."""
     hand_for_s: float = 7200.0
     expires_s: float = 600.0
+    set_for_s: float = 0.0
+    """0 means that alarms may keep it from its default for any time."""
     users: tuple[str, ...] = ()
     """The names or patterns of the viewers who may use the control."""
 

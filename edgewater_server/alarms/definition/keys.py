@@ -145,7 +145,10 @@ CONTROL_KEYS = {
     "confirm": "The reading in which the device reports the value. Without it, a function's success confirms it.",
     "repeat": 'Send the wanted value again at this interval, as in `"1m"`, even if it is confirmed.',
     "hand_for": 'With a `default`, how long a person\'s value lasts (`"2h"`). *Off* lasts until it is changed.',
-    "expires": 'A rule\'s `set` lapses if its threshold or state has had no reading for that long (`"10m"`).',
+    "expires": 'A rule\'s `set` lapses if its reading has not come for that long (`"10m"`). If the value `holds`, '
+    "any reading of its device counts.",
+    "set_for": 'With a `default`, how long in total `set` may want another value, as in `"2h"`. The time starts anew '
+    "at a person's request, or when all conditions with `set` have ended. The default is no limit.",
     "users": "The viewers who may use it in the console: a name or a list, with `*` as a wildcard. The default is "
     "none. Editors may use every control.",
     **BROKER_KEYS,

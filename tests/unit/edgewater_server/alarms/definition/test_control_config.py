@@ -71,6 +71,11 @@ def test_controls_build_their_payloads_and_rules_need_no_receiver(tmp_path: Path
     assert [*map(load(tmp_path, plug).controls["plug"].build_payload, ("on", "off"))] == [b"ON", b"false"]
 
 
+def test_set_for_is_a_duration_without_a_default(tmp_path: Path) -> None:
+    config = load(tmp_path, PLANT.replace('default = "off"', 'default = "off"\nset_for = "90s"'))
+    assert [control.set_for_s for control in config.controls.values()] == [90, 0]
+
+
 @pytest.mark.parametrize(
     "value", [True, "ON", "true", "nan", float("nan"), "1e999", 10**400, 4.9, "26", "1_0", [], None]
 )
@@ -93,6 +98,9 @@ def test_value_must_be_on_off_or_a_number_in_range(tmp_path: Path, value: object
         ('default = "off"', 'user = "anna"', 6, "did you mean users?"),
         ('default = "off"', "default = false", 6, 'use "on" or "off"'),
         ('default = "off"', 'hand_for = "1h"', 6, "add default"),
+        ('default = "off"', 'set_for = "1h"', 6, "add default = ..., or remove set_for"),
+        ('default = "off"', 'default = "off"\nset_for = 60', 7, "has no unit"),
+        ('default = "off"', 'default = "off"\nset_for = "0s"', 7, "1s"),
         ('default = "off"', "", 22, "add default = ... to [controls.pump]"),
         ("on = { closed = true }", 'on = "ON"', 4, "write a table"),
         ("on = { closed = true }", 'on = { closed = "{value}" }', 4, "write the value itself"),
