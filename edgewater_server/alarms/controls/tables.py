@@ -95,6 +95,8 @@ class Declaration(msgspec.Struct, frozen=True, kw_only=True):
     users: tuple[str, ...] = ()
     default: Value | None = None
     confirm: str = ""
+    topic: str = ""
+    """The MQTT topic, which may contain `{device}`."""
 
     @property
     def kind(self) -> str:
@@ -124,6 +126,8 @@ class TargetRecord(msgspec.Struct, kw_only=True):
     hand_until: datetime | None = None
     reported: Value | None = None
     reported_at: datetime | None = None
+    """Since when the device has reported that value. Reports that repeat it are not stored."""
+    is_offline: bool = False
 
     # Only the service reads the rest. A time that ends in `_s` is a steady time, or 0 for none.
     hand_until_s: float = 0.0
@@ -143,6 +147,28 @@ class TargetRecord(msgspec.Struct, kw_only=True):
     address: str = ""
     """A digest of the settings that choose the actuator. `message` is one of those that say what it gets."""
     message: str = ""
+    removed_s: float = 0.0
+    """When an edit removed it, if it has kept its whole state for a return."""
+    other_sent_s: float = 0.0
+    """When a value other than `wanted` may last have been sent. No report from before then can confirm."""
+    offline_since_s: float = 0.0
+    returned_s: float = 0.0
+    """The device's latest return that has been noted."""
+    unreported_since_s: float = 0.0
+    """When the device returned, if it has not reported its value since."""
+    boots: str = ""
+    """The times of the latest returns with another value, as JSON."""
+    on_ended_s: float = 0.0
+    """When such a return ended a person's On."""
+    set_total_s: float = 0.0
+    """For how long alarms had set a value other than the default, before `set_since_s`."""
+    set_since_s: float = 0.0
+    set_by: str = ""
+    """The rule and the device of each alarm that sets such a value or has lapsed, as JSON."""
+
+    def measure_set_s(self, now_s: float) -> float:
+        """Return the time that counts towards `set_for`."""
+        return self.set_total_s + (now_s - self.set_since_s if self.set_since_s else 0.0)
 
 
 class ControlRequest(msgspec.Struct, frozen=True, kw_only=True):

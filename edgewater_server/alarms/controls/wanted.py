@@ -19,6 +19,12 @@ class Demand(NamedTuple):
     value: Value
     rule: str
     device: str
+    reading: str = ""
+    """For a lapsed `set`, the reading that is too old. It is empty if any reading of the device would do."""
+    behind_s: float = 0.0
+    """For a lapsed `set` whose readings still arrive, how old they are on arrival."""
+    is_stale: bool = False
+    """Whether a `force` lacks a fresh reading, so that it may never end."""
 
 
 @dataclass(slots=True)
