@@ -62,15 +62,18 @@ def select_values(snapshot: InternalSnapshot, stream: str, names: Iterable[str],
     return " UNION ALL ".join(selects) or _NO_ROWS_SQL
 
 
-def select_readings(tables: Iterable[str], names: Iterable[str]) -> str:
-    """Return a SELECT like that of `select_values()`, from `readings`, `readings_text` or both."""
-    name_list = ", ".join(map(quote_literal, sorted(names)))
-    if not name_list:
-        return _NO_ROWS_SQL
+def select_readings(tables: Iterable[str], names: Iterable[str] | None) -> str:
+    """Return a SELECT like that of `select_values()`, from `readings`, `readings_text` or both. None is all names."""
+    condition = "true"
+    if names is not None:
+        name_list = ", ".join(map(quote_literal, sorted(names)))
+        if not name_list:
+            return _NO_ROWS_SQL
+        condition = f"name IN ({name_list})"
 
     cells = {READINGS: "value, NULL::VARCHAR AS text", READINGS_TEXT: "NULL::DOUBLE AS value, value AS text"}
     return " UNION ALL ".join(
-        f"SELECT device, name, ts, received_at, {cells[table]}, {_ORIGIN_SQL} FROM {table} WHERE name IN ({name_list})"  # noqa: S608 - quoted
+        f"SELECT device, name, ts, received_at, {cells[table]}, {_ORIGIN_SQL} FROM {table} WHERE {condition}"  # noqa: S608 - quoted
         for table in tables
     )
 

@@ -13,7 +13,8 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.text.durations import collect_duration_warnings
 from edgewater_server.alarms.audiences import check_audiences
-from edgewater_server.alarms.controls.tables import Source, State, format_value, load_controls
+from edgewater_server.alarms.controls.renames import get_actuator, identify_actuator
+from edgewater_server.alarms.controls.tables import Source, State, TargetRecord, format_value, load_controls
 from edgewater_server.alarms.coverage import measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.control_warnings import check_controls
@@ -74,14 +75,22 @@ def _describe_abandoned_targets(document: TomlFile, rules: AlarmConfig, lake: st
     invalid = document.tables.get("controls", {}).keys() - rules.controls.keys()
     warnings = []
     for target in targets:
-        control = rules.controls.get(target.control)
         is_active = target.state != State.REMOVED and target.source not in (Source.NONE, Source.DEFAULT)
-        if is_active and target.control not in invalid and not (control and control.matches(target.device)):
+        if is_active and target.control not in invalid and not _is_declared(target, rules):
             warnings.append(
                 f"{document.path}: control {target.control} on {target.device} is wanted {format_value(target.wanted)} "
                 "but is no longer in the settings, so its actuator will stay as it is; set it to a safe value first"
             )
     return warnings
+
+
+def _is_declared(target: TargetRecord, rules: AlarmConfig) -> bool:
+    """Return True if a control has the target's device, and its name or its actuator."""
+    return any(
+        control.name == target.control or identify_actuator(control) == get_actuator(target)
+        for control in rules.controls.values()
+        if control.matches(target.device)
+    )
 
 
 def _check_chat_urls(file: Path, rules: AlarmConfig) -> Findings:

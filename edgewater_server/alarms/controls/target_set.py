@@ -1,18 +1,21 @@
 """Keep the targets in step with the settings and the devices, and find the rows that must be stored.
 
+A record follows its actuator through renames (see `renames.py`). If another actuator takes the name of one that was Off
+or paused, the record is kept under a name that no control can have.
+
 Limits: a pattern has at most TARGETS_MAX targets. They are the devices that were found first.
 """
 
 from __future__ import annotations
 
 import copy
-import hashlib
 import logging
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 
 import pyarrow as pa
+from msgspec.structs import replace
 
 from edgewater.errors import RejectError
 from edgewater_server.alarms.definition.config_types import DeviceDetails
@@ -20,6 +23,7 @@ from edgewater_server.alarms.definition.controls import OFF, Control
 from lake.devices.expectation import is_retired
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
+from .renames import AMBIGUOUS, Actuator, Match, get_actuator, identify_actuator, is_held_back, match_records
 from .tables import CONTROLS, Declaration, State, TargetRecord, build_control_rows, format_value, load_controls
 from .target import ENDED_FORCE, Target
 from .wanted import TargetKey
@@ -29,6 +33,10 @@ __all__ = ["TARGETS_MAX", "TargetSet"]
 _log = logging.getLogger("edgewater.alarms")
 
 TARGETS_MAX = 1000
+_RETURN_S = 3600.0
+"""A target that an edit has removed continues as it was if it returns this soon, as in a rename with two saves."""
+_NO_ACTUATOR = "none"
+"""The address of a record whose state has moved to another name."""
 
 
 class TargetSet:
@@ -43,6 +51,8 @@ class TargetSet:
         self._stored: dict[TargetKey, TargetRecord] = {}
         self._declarations: dict[str, Declaration] = {}
         self._published: dict[str, Declaration] = {}
+        self._controls: Mapping[str, Control] = {}
+        self._actuators: dict[str, Actuator] = {}
         self._patterns: list[Control] = []
         self._devices: set[str] = set()
         self._counts = Counter[str]()
@@ -63,74 +73,169 @@ class TargetSet:
     def set_controls(self, controls: Mapping[str, Control], details: DeviceDetails, now_s: float) -> None:
         """Switch to these declarations and registry values."""
         self._details = details
+        self._edited_s = now_s
+        self._controls = controls
+        self._actuators = {name: identify_actuator(control) for name, control in controls.items()}
         self._declarations = {name: _declare(control) for name, control in controls.items()}
         self._patterns = [control for control in controls.values() if control.has_pattern]
         self._devices = set()
         self._counts = Counter()
         self.crowded = set()
 
-        previous, self.active = self.active, {}
-        for (name, device), record in self._records.items():
-            control = controls.get(name)
-            if record.state == State.REMOVED:
-                continue
-            if control is None or not control.matches(device):
-                self._release(record, f"control {name} no longer includes {device}")
-            elif is_retired(details(device)):
-                self._release(record, f"{device} was retired, and has lost its control {name}")
-            elif record.address != _digest_address(control):
-                self._release(record, f"control {name} of {device} has a new target")
-                self._add(control, device)
-            else:
-                target = previous.get((name, device)) or Target(control, record)
-                _apply_declaration(target, control, now_s)
-                self.active[name, device] = target
-                self._counts[name] += 1
-
+        named = defaultdict[str, list[str]](list)
         for control in controls.values():
             if not control.has_pattern:
-                self._add(control, control.device)
+                named[control.device].append(control.name)
+
+        previous, self.active = self.active, {}
+        records = self._group_records()
+        for device in dict.fromkeys([*records, *named]):
+            names = [] if is_retired(details(device)) else [*named[device], *self._list_patterns(device)]
+            matches = match_records({name: self._actuators[name] for name in names}, records[device])
+            # A pattern gets a new target only when the device is found.
+            for name in matches.keys() - named[device]:
+                if not self._is_current(matches[name].record):
+                    del matches[name]
+            self._apply_matches(device, matches, records[device], previous)
 
     def add_devices(self, devices: Iterable[str]) -> None:
         """Give these devices the controls whose pattern they match."""
         if not self._patterns:
             return
         new_devices = set(devices) - self._devices
+        if not new_devices:
+            return
+
         self._devices |= new_devices
+        records = self._group_records()
         for device in sorted(new_devices):
-            for control in self._patterns:
-                if control.matches(device):
-                    self._add(control, device)
+            names = [name for name in self._list_patterns(device) if (name, device) not in self.active]
+            if not names or is_retired(self._details(device)):
+                continue
 
-    def _add(self, control: Control, device: str) -> None:
-        key = control.name, device
-        if key in self.active or is_retired(self._details(device)):
-            return
-        if self._counts[control.name] >= TARGETS_MAX:
-            self.crowded.add(control.name)
-            return
+            # The device's other controls take part, so that their records are not given away.
+            taken = [record.control for record in records[device] if (record.control, device) in self.active]
+            matches = match_records({name: self._actuators[name] for name in (*taken, *names)}, records[device])
+            removed = [record for record in records[device] if record.state == State.REMOVED]
+            self._apply_matches(device, {name: matches[name] for name in names}, removed, {})
 
-        record = self._records.setdefault(key, TargetRecord(control=control.name, device=device))
-        record.state = State.IDLE
-        record.address = _digest_address(control)
-        self.active[key] = Target(control, record)
-        _apply_declaration(self.active[key], control, 0.0)
-        self._counts[control.name] += 1
+    def _is_current(self, record: TargetRecord | None) -> bool:
+        """Return True if there is a record, and it is not removed, or may still return as it was."""
+        if record is None:
+            return False
+        return record.state != State.REMOVED or self._edited_s - record.removed_s < _RETURN_S
+
+    def _list_patterns(self, device: str) -> list[str]:
+        return [control.name for control in self._patterns if control.matches(device)]
+
+    def _group_records(self) -> defaultdict[str, list[TargetRecord]]:
+        by_device = defaultdict[str, list[TargetRecord]](list)
+        for record in self._records.values():
+            by_device[record.device].append(record)
+        return by_device
+
+    def _apply_matches(
+        self,
+        device: str,
+        matches: Mapping[str, Match],
+        records: Collection[TargetRecord],
+        previous: Mapping[TargetKey, Target],
+    ) -> None:
+        """Start the targets of `matches`, and release those of the device's `records` that none of them continues."""
+        self.crowded |= {name for name in matches if self._counts[name] >= TARGETS_MAX}
+        matches = {name: match for name, match in matches.items() if self._counts[name] < TARGETS_MAX}
+        # A request from a page that showed another actuator under the name must not fit.
+        next_revision = max((record.revision + 1 for record in records), default=0)
+
+        new_names = {match.record.control: name for name, match in matches.items() if match.record}
+        for record in records:
+            new_name = new_names.get(record.control)
+            if new_name is not None and get_actuator(record) == self._actuators[new_name]:
+                if new_name != record.control or record.state == State.REMOVED:
+                    self._vacate(record)
+                continue
+
+            if record.state != State.REMOVED and not (new_name and record.address == self._actuators[new_name].address):
+                self._release(record, self._describe_release(record, has_new_address=new_name is not None))
+            if record.control in matches:
+                self._set_aside(record, next_revision)
+
+        for name, match in matches.items():
+            target = self._continue_target((name, device), match.record, previous, next_revision)
+            if match.rivals and not is_held_back(target.record):
+                target.pause(AMBIGUOUS)
+            self._records[name, device] = target.record
+            self.active[name, device] = target
+            self._counts[name] += 1
+
+        for name, match in matches.items():
+            self._drop_rivals(self._actuators[name], match.rivals)
+
+    def _drop_rivals(self, actuator: Actuator, rivals: Iterable[TargetRecord]) -> None:
+        """Forget the removed records of an actuator that is paused for them, or they would cause another pause."""
+        for rival in rivals:
+            is_kept = rival.state == State.REMOVED and self._records[rival.control, rival.device] is rival
+            if is_kept and get_actuator(rival) == actuator:
+                self._vacate(rival)
+
+    def _continue_target(
+        self, key: TargetKey, record: TargetRecord | None, previous: Mapping[TargetKey, Target], next_revision: int
+    ) -> Target:
+        """Return the target of `key`, with as much of `record` as applies to its actuator."""
+        name, device = key
+        control, actuator = self._controls[name], self._actuators[name]
+        if record is None:
+            target = Target(control, TargetRecord(control=name, device=device, revision=next_revision))
+        elif record.state != State.REMOVED and record.address == actuator.address:
+            target = previous.get((record.control, device)) or Target(control, record)
+        else:
+            is_whole = self._is_current(record) and get_actuator(record) == actuator and not record.pause
+            target = Target(control, copy.copy(record) if is_whole else _reduce(record, self._edited_s))
+            target.record.state = State.IDLE
+            target.record.removed_s = 0.0
+            target.record.revision = next_revision
+
+        if target.record.control != name:
+            _log.info("control %s of %s continues as %s", target.record.control, device, name)
+            target.record.control = name
+            target.record.revision = next_revision
+        _apply_declaration(target, control, actuator, self._edited_s)
+        return target
+
+    def _describe_release(self, record: TargetRecord, *, has_new_address: bool) -> str:
+        name, device = record.control, record.device
+        if has_new_address:
+            return f"control {name} of {device} has a new target"
+        if is_retired(self._details(device)):
+            return f"{device} was retired, and has lost its control {name}"
+        return f"control {name} no longer includes {device}"
 
     def _release(self, record: TargetRecord, event: str) -> None:
-        """Leave an actuator as it is. If the target returns, it is like a new one, but keeps a pause or an Off."""
+        """Leave an actuator as it is, and keep its record for a return."""
         warning = ""
         if record.wanted is not None:
             warning = f"{event}; the former actuator stays as it is, and was last wanted {format_value(record.wanted)}"
             _log.warning("%s", warning)
 
-        key = record.control, record.device
-        blank = TargetRecord(control=key[0], device=key[1], revision=record.revision + 1, state=State.REMOVED)
-        blank.pause = ENDED_FORCE if record.forced_by else record.pause
-        if record.hand == OFF and not blank.pause:
-            blank.hand, blank.user = OFF, record.user
-        self._records[key] = blank
-        self._on_release(key, warning)
+        removed = _reduce(record, self._edited_s)
+        if not (removed.pause or is_retired(self._details(record.device))):
+            removed = replace(record, state=State.REMOVED, revision=removed.revision, removed_s=self._edited_s)
+        self._records[record.control, record.device] = removed
+        self._on_release((record.control, record.device), warning)
+
+    def _vacate(self, record: TargetRecord) -> None:
+        """Leave nothing under the name of a record whose state goes on elsewhere."""
+        name, device = key = record.control, record.device
+        self._records[key] = TargetRecord(
+            control=name, device=device, revision=record.revision + 1, state=State.REMOVED, address=_NO_ACTUATOR
+        )
+        self._on_release(key, "")
+
+    def _set_aside(self, record: TargetRecord, revision: int) -> None:
+        """Keep the Off or the pause of an actuator whose name now belongs to another one."""
+        kept = replace(_reduce(record, self._edited_s), control=f"~{record.address}{record.message}", revision=revision)
+        if record.message and is_held_back(kept):
+            self._records[kept.control, kept.device] = kept
 
     def forget_device(self, device: str) -> None:
         """Drop the records of a device that was erased, so that they are not written again."""
@@ -163,10 +268,22 @@ def _declare(control: Control) -> Declaration:
         users=control.users,
         default=control.default,
         confirm=control.confirm,
+        topic=control.mqtt,
     )
 
 
-def _apply_declaration(target: Target, control: Control, now_s: float) -> None:
+def _reduce(record: TargetRecord, now_s: float) -> TargetRecord:
+    """Return a removed record that is like a new one, but keeps a pause, an Off and the time that `set_for` counts."""
+    kept = TargetRecord(control=record.control, device=record.device, revision=record.revision + 1, state=State.REMOVED)
+    kept.address, kept.message = get_actuator(record)
+    kept.set_total_s = record.measure_set_s(now_s)
+    kept.pause = ENDED_FORCE if record.forced_by else record.pause
+    if record.hand == OFF and not kept.pause:
+        kept.hand, kept.user = OFF, record.user
+    return kept
+
+
+def _apply_declaration(target: Target, control: Control, actuator: Actuator, now_s: float) -> None:
     record = target.record
     target.control = control
     if record.hand is not None:
@@ -175,16 +292,8 @@ def _apply_declaration(target: Target, control: Control, now_s: float) -> None:
         except RejectError:
             target.end_hand()  # The range has changed.
 
-    message = _digest(control.on, control.off, control.send, control.confirm)
-    if record.message != message:
-        record.message = message
+    record.address = actuator.address
+    if record.message != actuator.message:
+        record.message = actuator.message
         record.reported = record.reported_at = None
         target.clear_confirmation(now_s)
-
-
-def _digest_address(control: Control) -> str:
-    return _digest(control.call, control.mqtt, control.server.rpartition("@")[2])
-
-
-def _digest(*settings: object) -> str:
-    return hashlib.sha256(repr(settings).encode()).hexdigest()[:16]

@@ -27,10 +27,12 @@ from lake.views.inheritance import build_gateway_sql
 __all__ = [
     "EVENT_TIME_SQL",
     "IS_LIVE_SQL",
+    "Arrival",
     "SeriesKey",
     "SeriesSummary",
     "ValueReader",
-    "read_latest_device_times",
+    "ValueSource",
+    "read_latest_arrivals",
     "read_latest_times",
 ]
 
@@ -74,6 +76,21 @@ class SeriesSummary(NamedTuple):
     last: datetime
     recent: datetime
     received: datetime
+
+
+class ValueSource(NamedTuple):
+    """A reading or a column of `stream`, or all readings or rows if `name` is empty."""
+
+    stream: str
+    name: str = ""
+    with_text: bool = True
+
+
+class Arrival(NamedTuple):
+    """The latest time at which a value was measured, and the latest at which one arrived."""
+
+    measured_at: datetime
+    received_at: datetime
 
 
 class ValueReader:
@@ -230,10 +247,7 @@ def read_latest_times(
     snapshot: InternalSnapshot, keys: Collection[SeriesKey], since: datetime, *, with_text: bool
 ) -> dict[SeriesKey, datetime]:
     """Return the time of the latest live value of those series that have received one since `since`."""
-    is_value = "NOT isnan(value)"
-    if with_text:
-        is_value += f" OR NOT {_format_membership('lower(text)', UNAVAILABLE_TEXTS)}"
-
+    is_value = _format_is_value(with_text=with_text)
     latest: dict[SeriesKey, datetime] = {}
     for stream in {key[2] for key in keys}:
         tables = _list_tables(snapshot, stream, with_text=with_text)
@@ -250,23 +264,33 @@ def read_latest_times(
     return latest
 
 
-def read_latest_device_times(
-    snapshot: InternalSnapshot, stream: str, devices: list[str], since: datetime
-) -> dict[str, datetime]:
-    """Return the time of the latest live reading, or row of `stream`, of the devices that have one since `since`."""
-    is_text = f"NOT {_format_membership('lower(value)', UNAVAILABLE_TEXTS)}"
-    latest: dict[str, datetime] = {}
-    for table in _list_tables(snapshot, stream, with_text=True):
-        if stream:
-            source, is_value = select_values(snapshot, stream, ["device"]), "true"
-        else:
-            source, is_value = f"FROM {table}", is_text if table == READINGS_TEXT else "NOT isnan(value)"
-        sql = f"""SELECT device, max({EVENT_TIME_SQL}) AS latest FROM ({source}) r
-            WHERE received_at >= ? AND device IN ? AND {is_value} AND {IS_LIVE_SQL} GROUP BY ALL"""  # noqa: S608 - quoted
-        for batch in stream_query_batches([_select_arrived_since(snapshot, table, since)], sql, [since, devices]):
-            for row in iter_row_dicts(batch):
-                latest[row["device"]] = max(row["latest"], latest.get(row["device"], row["latest"]))
-    return latest
+def read_latest_arrivals(
+    snapshot: InternalSnapshot, source: ValueSource, devices: list[str], since: datetime
+) -> dict[str, Arrival]:
+    """Return the times of the latest live values of those devices that have received one since `since`."""
+    stream, name, with_text = source
+    tables = _list_tables(snapshot, stream, with_text=with_text)
+    if not tables:
+        return {}
+
+    if name or stream:
+        values = _select_from(snapshot, stream, tables, [name or "device"])
+    else:
+        values = select_readings(tables, None)
+    is_value = "true" if stream and not name else _format_is_value(with_text=with_text)
+    sql = f"""SELECT device, max({EVENT_TIME_SQL}) AS measured_at, max(received_at) AS received_at FROM ({values}) r
+        WHERE r.received_at >= ? AND device IN ? AND ({is_value}) AND {IS_LIVE_SQL} GROUP BY device"""  # noqa: S608 - quoted
+    relations = [_select_arrived_since(snapshot, table, since) for table in tables]
+
+    arrivals = {}
+    for batch in stream_query_batches(relations, sql, [since, devices]):
+        arrivals |= {row["device"]: Arrival(row["measured_at"], row["received_at"]) for row in iter_row_dicts(batch)}
+    return arrivals
+
+
+def _format_is_value(*, with_text: bool) -> str:
+    is_text = f"NOT {_format_membership('lower(text)', UNAVAILABLE_TEXTS)}"
+    return f"NOT isnan(value) OR {is_text}" if with_text else "NOT isnan(value)"
 
 
 def _get_value(row: _Row) -> float | str:
