@@ -40,8 +40,8 @@ from .dead_letter_encoder import DeadLetterEncoder
 from .decoding.line_decoder import DecodedLines
 from .enrolled_devices import Sender
 from .formats.sparkplug_protobuf import encode_rebirth_request
-from .liveness.activity import LAST_SEEN_FIELD, DeviceActivity, LastSeenTimes
-from .liveness.availability import AVAILABILITY_PAYLOADS, is_availability_topic
+from .liveness.activity import LAST_SEEN_FIELD, AvailabilityMessage, DeviceActivity, LastSeenTimes
+from .liveness.availability import AVAILABILITY_PAYLOADS, STATE_TOPIC_ENDS, is_availability_topic, read_online_state
 from .liveness.offline_values import OfflineValues
 from .liveness.sent_readings import SentReadings
 
@@ -143,6 +143,11 @@ class MappingMessageHandler:
 
         if items:
             self.count_items(topic, payload, items, received_us, retained=retained)
+        elif not dead_letters and self.decoder.sparkplug is None and topic.endswith(STATE_TOPIC_ENDS):
+            # `fields` may drop the availability itself. In Sparkplug, a death without items is an outdated one.
+            device = self.decoder.find_topic_device(topic)
+            if device and device not in erased and not (sender is not None and sender.list_refused([device])):
+                self._note_availability(topic, payload, [device], received_us, retained=retained)
         if self._offline_values is not None and (items or not dead_letters):
             items += self.end_values(
                 topic, payload, items, received_us, retained=retained, erased=erased, sender=sender
@@ -249,9 +254,14 @@ class MappingMessageHandler:
     ) -> None:
         """Count the rows and devices of a decoded message, and report its problems."""
         counts = self.counts
-        is_direct = not (retained or payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic))
+        is_availability = payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic)
+        is_direct = not (retained or is_availability)
         activity = self._activity
         last_seen = self._last_seen
+        if is_availability:
+            self._note_availability(topic, payload, [item.device for item in items], received_us, retained=retained)
+        elif retained:
+            activity.retained_us.update((item.device, received_us) for item in items)
 
         for item in items:
             is_live = is_direct
@@ -271,6 +281,16 @@ class MappingMessageHandler:
 
         if self.decoder.device_names.collisions or self.decoder.device_names.twins:
             self._report_name_collisions()
+
+    def _note_availability(
+        self, topic: str, payload: bytes, devices: list[str], received_us: int, *, retained: bool
+    ) -> None:
+        is_online = read_online_state(topic, payload)
+        if is_online is None and payload:
+            return
+        for device in devices:
+            message = AvailabilityMessage(device, is_online, retained, self.mapping.preset == "zigbee2mqtt")
+            self._activity.add_availability(message, received_us)
 
     def on_connect(self) -> None:
         """Note a new connection to the source, before which messages may have been missed."""
@@ -360,7 +380,7 @@ class MappingMessageHandler:
 
     def report_late_activity(self) -> None:
         """Report the devices that a replaced handler has seen. Its successor reports what the counters show."""
-        if self._activity.rows or self._activity.indirect_rows:
+        if self._activity.rows or self._activity.indirect_rows or self._activity.availability_us:
             self._report_devices()
 
     def _report_devices(self) -> None:

@@ -14,6 +14,8 @@ from edgewater.status.base import COUNT_MAX
 from edgewater.status.conditions import LOSS_REPORT_S
 from edgewater.status.ingest import DeviceEntry
 
+from .announcements import Announcement, parse_announcement
+
 __all__ = [
     "BURST_US",
     "GONE_US",
@@ -34,6 +36,7 @@ BURST_US = 1_000_000
 """Messages that are closer together than this count as one transmission."""
 GONE_US = 7 * 86_400_000_000
 _REPORT_INTERVAL_US = 10_000_000
+_HEARTBEAT_MAX_US = 600_000_000
 _RECONNECT_S_MAX = 600.0
 _AWAY_TIMES = 1.5
 """A gateway that has sent nothing for this many of its intervals has missed a report, and so was away."""
@@ -68,6 +71,8 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     problem_us: int = 0
     new_in: str = ""
     mapping: str = ""
+    announcement: Announcement | None = None
+    retained_us: int = 0
 
     def shift(self, offset_us: int) -> PresenceRecord:
         """Return the record with its times converted to a clock that is `offset_us` ahead."""
@@ -82,6 +87,8 @@ class PresenceRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
             dropped_us=dropped_us,
             back_us=back_us,
             problem_us=self.problem_us + offset_us if self.problem_us else 0,
+            announcement=self.announcement and self.announcement.shift(offset_us),
+            retained_us=self.retained_us + offset_us if self.retained_us else 0,
         )
 
 
@@ -117,6 +124,11 @@ class TrackedDevice:
     """The mapping among whose devices it is counted (see `eviction.py`)."""
     last_mapping: str = ""
     """The mapping that has seen it last. Unlike `mapping`, this is kept when another process takes it over."""
+    announcement: Announcement | None = None
+    online_rhythm: tuple[int, int] | None = None
+    """The time of its latest `online` since a will, and the gap before that."""
+    retained_us: int = 0
+    """When a broker last sent retained values of the device, or 0."""
     watched: bool = False
     forgotten: bool = False
 
@@ -133,6 +145,27 @@ class TrackedDevice:
             self.ended = False  # The shutdown was reported to the previous process.
         if gap_us >= BURST_US:
             self._learn_gap(gap_us)
+
+    def record_availability(self, announced: Announcement | None, *, retained: bool) -> None:
+        """Apply a last will or an availability message. None is an empty one, which clears the topic."""
+        known = self.announcement
+        if announced is None or not announced.is_online:
+            self.online_rhythm = None
+        elif not retained and self._note_online(announced.since_us):
+            return
+
+        if announced is None:
+            self.announcement = None
+        elif not retained or known is None or known.is_online != announced.is_online:
+            self.announcement = announced.follow(known)
+
+    def _note_online(self, time_us: int) -> bool:
+        """Return True if this `online` is a heartbeat, as some devices send, and so no return."""
+        previous_us, usual_us = self.online_rhythm or (time_us, 0)
+        gap_us = time_us - previous_us
+        is_heartbeat = 0 < usual_us <= _HEARTBEAT_MAX_US and abs(gap_us - usual_us) <= usual_us / 10
+        self.online_rhythm = time_us, gap_us
+        return is_heartbeat
 
     def record_child_message(self, time_us: int, gateway: TrackedDevice) -> None:
         """Like `record_message`, but without learning from the gaps that the gateway's connection has caused."""
@@ -247,11 +280,18 @@ class TrackedDevice:
             fields["ended"] = True
         if self.indirect:
             fields["indirect"] = True
+        self._add_mapping_fields(fields)
+        return fields
+
+    def _add_mapping_fields(self, fields: DeviceEntry) -> None:
         if self.new_in:
             fields["new_in"] = self.new_in
         if self.last_mapping:
             fields["mapping"] = self.last_mapping
-        return fields
+        if self.announcement is not None:
+            self.announcement.add_to_entry(fields)
+        if self.retained_us:
+            fields["retained_at"] = self.retained_us / 1e6
 
 
 def measure_wait_us(entry: DeviceEntry, written_at: object) -> float:
@@ -294,6 +334,8 @@ def parse_status_entry(document: object) -> PresenceRecord | None:
             problem_us=round(entry.get("problem_at", 0) * 1e6),
             new_in=entry.get("new_in", ""),
             mapping=entry.get("mapping", ""),
+            announcement=parse_announcement(entry),
+            retained_us=round(entry.get("retained_at", 0) * 1e6),
         )
     except (*DECODE_ERRORS, KeyError, UnicodeError, OverflowError):
         return None

@@ -1,25 +1,44 @@
-"""Tell whether a mapped reading came from its device, or from a message that the broker had retained.
+"""Read from the mappings' lists of devices what the lake's rows do not say.
 
-The lake's rows do not say which. But a mapping does not count a retained message as a sign of life, so its list of
-devices does.
+A mapping does not count a retained message as a sign of life, so its list tells whether a reading came from its device.
+It also has what last wills and availability messages have said.
+
+Limits: the last availability is kept of each device that was asked for, for the times when no list can be read.
 """
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
+from edgewater.protocol.time_units import us_to_datetime
 from edgewater.status.decoding import DEVICES_SUFFIX
-from edgewater.status.ingest import DevicesStatus, MappingStatus
+from edgewater.status.ingest import DeviceEntry, DevicesStatus, MappingStatus
 from edgewater_server.status.observation import CLUSTER_DEVICES
 from edgewater_server.status.presence_lists import ServiceDevices, read_service_devices
 from edgewater_server.status.reader import observe_services
+from stream_jobs.presence.announcements import Announcement, combine_announcements, parse_announcement
 
-__all__ = ["LiveDevices"]
+__all__ = ["Availability", "LiveDevices"]
 
 _SEEN_BEFORE_S = 1.5
 """A message waits in the mapping's batch, by default for half a second, before the log dates its arrival."""
 _LISTED_AFTER_S = 5.0
 """A mapping's list has a sign of life this long after the message has arrived."""
+_JITTER_S = 1.0
+"""The times in another host's list vary a little with the estimated offset of its clock."""
+
+
+class Availability(NamedTuple):
+    """Whether a device is online, and since when it has been so without a break. The times are wall times."""
+
+    is_online: bool
+    since: datetime
+    returned_at: datetime | None
+    """When its latest `online` arrived that was not a retained message. A quick reboot has no last will before it."""
+    has_outage: bool = False
+    """Whether its mapping cannot hear it now, so that the other fields may be outdated."""
 
 
 class LiveDevices:
@@ -29,18 +48,19 @@ class LiveDevices:
         self._directory = directory
         self._lists: list[ServiceDevices] | None = None
         self._mapped_until_s: float | None = None
+        self._deaf_mappings: set[str] = set()
+        self._is_mapping_down = False
+        self._known: dict[str, Availability] = {}
 
     def forget(self) -> None:
         self._lists = None
 
     def was_heard(self, device: str, measured_s: float, arrived_s: float) -> bool | None:
         """Return whether `device` was heard at or after a reading's time, or None if it is too early to tell."""
-        if self._lists is None:
-            self._lists = self._read_lists()
+        entries = self._find_entries(device)
         if self._mapped_until_s is None:
             return True
 
-        entries = [listed.entries[device] for listed in self._lists if device in listed.entries]
         for entry in entries:
             is_recent = (entry.get("seen_at") or 0.0) >= min(measured_s, arrived_s) - _SEEN_BEFORE_S
             if not entry.get("indirect") and (is_recent or not entry.get("mapping")):
@@ -49,10 +69,81 @@ class LiveDevices:
             return None
         return not entries  # No mapping knows a device whose readings a job writes.
 
+    def was_retained(self, device: str, arrived_s: float) -> bool:
+        """Return True if a reading arrived together with the device's latest retained values."""
+        for entry in self._find_entries(device):
+            retained_s = entry.get("retained_at", 0.0)
+            # After a restart of the broker, the device may connect right after the mapping.
+            has_returned = retained_s < entry.get("returned_at", 0.0) <= arrived_s
+            if -_JITTER_S <= arrived_s - retained_s <= _SEEN_BEFORE_S and not has_returned:
+                return True
+        return False
+
+    def find_availability(self, device: str) -> Availability | None:
+        """Return None for a device that has no last will or availability messages."""
+        entries = self._find_entries(device)
+        known = self._known.get(device)
+        if not entries and self._is_mapping_down:
+            return known and known._replace(has_outage=True)
+
+        availability = _judge_entries(entries, known)
+        if availability is None:
+            self._known.pop(device, None)
+            return None
+        self._known[device] = availability
+        return availability._replace(has_outage=self.has_outage(device))
+
+    def has_outage(self, device: str) -> bool:
+        """Return True if the mapping that hears `device` cannot hear its devices now."""
+        entries = self._find_entries(device)
+        if not entries:
+            return self._is_mapping_down and device in self._known
+        return any(entry.get("mapping") in self._deaf_mappings for entry in entries)
+
+    def _find_entries(self, device: str) -> list[DeviceEntry]:
+        if self._lists is None:
+            self._lists = self._read_lists()
+        return [listed.entries[device] for listed in self._lists if device in listed.entries]
+
     def _read_lists(self) -> list[ServiceDevices]:
         stack = observe_services(self._directory)
-        mapped = {CLUSTER_DEVICES, *(name + DEVICES_SUFFIX for name in stack.select_alive(MappingStatus))}
+        running = stack.select_alive(MappingStatus)
+        mapped = {CLUSTER_DEVICES, *(name + DEVICES_SUFFIX for name in running)}
         lists = {name: read_service_devices(stack, name) for name in stack.select_alive(DevicesStatus)}
         times_s = [listed.complete_at_s or 0.0 for name, listed in lists.items() if name in mapped]
         self._mapped_until_s = min(times_s, default=None)
+
+        services = stack.select(MappingStatus)
+        declared = {entry["mapping"] for service in services.values() for entry in service.mappings}
+        entries = [entry for service in running.values() for entry in service.mappings]
+        owned = [entry for entry in entries if entry.get("role", "owner") == "owner"]
+        self._deaf_mappings = declared - {entry["mapping"] for entry in owned if not entry.get("outage")}
+        self._is_mapping_down = bool(services) and (bool(self._deaf_mappings) or not all(times_s or [0.0]))
         return [*lists.values()]
+
+
+def _judge_entries(entries: list[DeviceEntry], known: Availability | None) -> Availability | None:
+    """Return the availability that a device's entries show. Times that `known` has already stay exactly the same."""
+    announced: Announcement | None = None
+    for entry in entries:
+        announced = combine_announcements(announced, parse_announcement(entry))
+    if announced is None:
+        return None
+
+    is_online, since = announced.is_online, us_to_datetime(announced.since_us)
+    seen_s = max((entry.get("seen_at", 0.0) for entry in entries if not entry.get("indirect")), default=0.0)
+    if not is_online and not announced.is_cached and seen_s > since.timestamp() + _JITTER_S:
+        # The will is outdated: the device sends no `online`, or has moved to another broker before its will was due.
+        is_online = True
+        is_noted = known is not None and known.is_online and known.since > since
+        since = known.since if known and is_noted else datetime.fromtimestamp(seen_s, UTC)
+
+    returned_at = us_to_datetime(announced.returned_us) if announced.returned_us else None
+    if known is not None:
+        since = known.since if _is_same_time(since, known.since) else since
+        returned_at = known.returned_at if _is_same_time(returned_at, known.returned_at) else returned_at
+    return Availability(is_online, since, returned_at)
+
+
+def _is_same_time(first: datetime | None, second: datetime | None) -> bool:
+    return first is not None and second is not None and abs((first - second).total_seconds()) < _JITTER_S

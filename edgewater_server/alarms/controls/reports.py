@@ -1,6 +1,7 @@
 """Follow the readings with which devices confirm the values of controls.
 
-Imported readings do not count, nor do those that arrive late or that a broker had retained.
+Imported readings do not count, nor do those that arrive late or that a broker had retained. The readings of an MQTT
+device whose clock is behind count from their arrival (`slow_clocks.py`).
 
 Limits: the newest reading of each target is kept. The lake is queried when it has new files or there are new targets.
 """
@@ -9,7 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -29,13 +30,16 @@ from edgewater_server.alarms.thresholds.values import EVENT_TIME_SQL, IS_LIVE_SQ
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.uncommitted.uncommitted_rows import find_appended_rows
 
-from .live_devices import LiveDevices
+from .live_devices import Availability, LiveDevices
+from .slow_clocks import LAG_MIN_US, ReadingLag
 
-__all__ = ["Report", "ReportReader", "Target", "confirms", "convert_reading"]
+__all__ = ["Availability", "Report", "ReportReader", "Target", "confirms", "convert_reading"]
 
 _LATE_US = 60_000_000
 _CLOCK_BEHIND_US = 1_000_000
 """A reading that a device's clock dates this long before an attempt may still be the response to it."""
+_EARLIER_US = 600_000_000
+"""A reading that arrived this long before an attempt may reach the lake only after it."""
 _CLOCK_SET_US = 86_400_000_000
 _ROUNDING_STEPS = (1.0, 0.5, 0.1, 0.01)
 _STEPS_IN_RANGE_MIN = 20
@@ -51,6 +55,8 @@ class Report(NamedTuple):
 
     value: ControlValue
     arrived_at: datetime
+    is_live: bool = True
+    """False if it may be a retained message, of a device that has been heard since."""
 
 
 class _Reading(NamedTuple):
@@ -83,6 +89,13 @@ class ReportReader:
         self._accepted: dict[_Series, _Reading] = {}
         self._undecided: dict[_Series, _Reading] = {}
         """The first reading of each series that may have been a retained message."""
+        self._retained: set[_Series] = set()
+        """The series whose accepted reading may have been one, too."""
+        self._over_mqtt: set[_Series] = set()
+        self._lags: dict[_Series, ReadingLag] = {}
+        self._latest_values: dict[_Series, float | str] = {}
+        """The value that has arrived last in each series, whether it counts or not."""
+        self._clock_offsets_s: dict[Target, float] = {}
 
     def has_changed(self, snapshot: InternalSnapshot) -> bool:
         """Return True if the lake may have reports that `read()` has not seen."""
@@ -105,17 +118,60 @@ class ReportReader:
             series = target[1], control.confirm
             start_us = datetime_to_us(since[target])
             since_us[series] = min(start_us, since_us.get(series, start_us))
+        self._over_mqtt = {(device, control.confirm) for (_, device), control in watched.items() if control.mqtt}
+        self._live_devices.forget()
         self._follow(snapshot, since_us)
 
         reports = {}
+        self._clock_offsets_s = {}
         for target, control in watched.items():
-            reading = self._accepted.get((target[1], control.confirm))
+            series = target[1], control.confirm
+            reading = self._accepted.get(series)
             start_us = datetime_to_us(since[target])
-            if reading is None or reading.received_us <= start_us or reading.measured_us < start_us - _CLOCK_BEHIND_US:
-                continue
-            if (value := convert_reading(control, reading.value)) is not None:
-                reports[target] = Report(value, us_to_datetime(reading.received_us))
+            if reading and reading.received_us > start_us and reading.measured_us >= start_us - _CLOCK_BEHIND_US:
+                if report := self._make_report(control, series, reading):
+                    reports[target] = report
+            elif self._is_dated_before(series, start_us):
+                self._clock_offsets_s[target] = self._lags[series].lag_us / 1e6
         return reports
+
+    def _make_report(self, control: Control, series: _Series, reading: _Reading) -> Report | None:
+        value = convert_reading(control, reading.value)
+        if value is None:
+            return None
+        is_live = series not in self._retained and reading.value == self._latest_values.get(series)
+        return Report(value, us_to_datetime(reading.received_us), is_live)
+
+    def _is_dated_before(self, series: _Series, start_us: int) -> bool:
+        """Return True if the newest reading has arrived after `start_us`, and only its time keeps it from counting."""
+        lag = self._lags.get(series)
+        if lag is None or lag.is_clock or lag.received_us <= start_us:
+            return False
+        is_early = lag.lag_us > _LATE_US or lag.received_us - lag.lag_us < start_us - _CLOCK_BEHIND_US
+        return is_early and not self._live_devices.was_retained(series[0], lag.received_us / 1e6)
+
+    def get_last_report(self, control: Control, device: str) -> Report | None:
+        """Return the newest report as of the last `read()`, also from before `since`, if it is live.
+
+        Return None if another value has arrived after it, even if that does not count.
+        """
+        series = device, control.confirm
+        reading = self._accepted.get(series)
+        report = reading and self._make_report(control, series, reading)
+        return report if report and report.is_live else None
+
+    def find_clock_offsets(self) -> dict[Target, float]:
+        """Return the targets whose newest reading `read()` has ignored for its time, with the seconds of its lag."""
+        return self._clock_offsets_s
+
+    def read_availability(self, devices: Iterable[str]) -> dict[str, Availability]:
+        """Return the availability of those of `devices` that announce it. Call this after `read()`."""
+        found = {device: self._live_devices.find_availability(device) for device in devices}
+        return {device: availability for device, availability in found.items() if availability is not None}
+
+    def has_outage(self, device: str) -> bool:
+        """Return True if the mapping that hears `device` could not hear its devices at the last `read()`."""
+        return self._live_devices.has_outage(device)
 
     def forget(self) -> None:
         """Call this after a step of the clock, since readings are ordered by their arrival."""
@@ -123,13 +179,17 @@ class ReportReader:
         self._newest = {}
         self._accepted = {}
         self._undecided = {}
+        self._retained = set()
+        self._lags = {}
+        self._latest_values = {}
 
     def _follow(self, snapshot: InternalSnapshot, since_us: dict[_Series, int]) -> None:
         if any(start_us < self._since_us.get(series, math.inf) for series, start_us in since_us.items()):
             self._positions = {READINGS: _TablePosition(), READINGS_TEXT: _TablePosition()}
         for series in self._since_us.keys() - since_us.keys():
-            for readings in (self._newest, self._accepted, self._undecided):
+            for readings in (self._newest, self._accepted, self._undecided, self._lags, self._latest_values):
                 readings.pop(series, None)
+            self._retained.discard(series)
         self._since_us = since_us
         if not since_us:
             return
@@ -144,17 +204,18 @@ class ReportReader:
         if position.version == snapshot.versions.get(table):
             return
 
-        start = us_to_datetime(min(self._since_us.values()))
+        start = us_to_datetime(min(self._since_us.values()) - _EARLIER_US)
         relation = snapshot.relation(table, [("received_at", ">=", start)])
         files = relation.files or []
         if new_files := [file for file in files if file not in position.files]:
             devices, names = (sorted(set(column)) for column in zip(*self._since_us, strict=True))
-            sql = f"""SELECT device, name, max(struct_pack(received_us, measured_us, seq, "row", value))
+            sql = f"""SELECT device, name, max(struct_pack(received_us, measured_us, seq, "row", value)) AS newest
                 FROM (SELECT device, name, epoch_us(received_at) AS received_us, value, coalesce(seq, 0) AS seq,
                         epoch_us({EVENT_TIME_SQL}) AS measured_us, coalesce("row", 0) AS "row"
                     FROM {table} r WHERE name IN ? AND device IN ? AND received_at BETWEEN ? AND ?
                         AND {IS_LIVE_SQL})
-                WHERE received_us - measured_us <= {_LATE_US} AND value IS NOT NULL GROUP BY ALL"""  # noqa: S608 - constants
+                WHERE value IS NOT NULL GROUP BY device, name, received_us - measured_us > {_LATE_US}
+                ORDER BY newest"""  # noqa: S608 - constants
             parameters = [names, devices, start, us_to_datetime(self._get_horizon_us())]
             for batch in stream_query_batches([replace(relation, files=new_files)], sql, parameters):
                 for device, name, newest in zip(*(column.to_pylist() for column in batch.columns), strict=True):
@@ -194,7 +255,7 @@ class ReportReader:
                 continue
             if row.get("unset_clock") or not _CLOCK_SET_US <= (measured_us or 0) <= received_us + _LATE_US:
                 measured_us = received_us
-            if received_us - measured_us <= _LATE_US and received_us <= horizon_us:
+            if received_us <= horizon_us:
                 reading = _Reading(received_us, measured_us, row.get("seq") or 0, row.get("row") or 0, row["value"])
                 yield (row["device"], row["name"]), reading
 
@@ -203,27 +264,65 @@ class ReportReader:
         return self._clock.time_us() + _LATE_US
 
     def _note(self, series: _Series, reading: _Reading) -> None:
+        if series not in self._since_us:
+            return
+
+        reading = self._correct_time(series, reading)
         newest = self._newest.get(series)
-        if series in self._since_us and (newest is None or reading[:-1] > newest[:-1]):
+        if reading.received_us - reading.measured_us <= _LATE_US and (newest is None or reading[:-1] > newest[:-1]):
             self._newest[series] = reading
             self._undecided.setdefault(series, reading)
+            if reading.received_us == self._lags[series].received_us:
+                self._latest_values[series] = reading.value
+
+    def _correct_time(self, series: _Series, reading: _Reading) -> _Reading:
+        """Date a reading by its arrival if its device's clock is behind. A function's rows may wait in a spool."""
+        lag = self._lags.setdefault(series, ReadingLag())
+        if reading.received_us < lag.received_us:
+            return reading
+        if reading.received_us > lag.received_us:
+            self._latest_values[series] = reading.value
+
+        is_suspect = series in self._over_mqtt and reading.received_us - reading.measured_us > LAG_MIN_US
+        availability = self._live_devices.find_availability(series[0]) if is_suspect else None
+        was_connected = bool(
+            availability and availability.is_online and datetime_to_us(availability.since) <= reading.measured_us
+        )
+        lag.note(reading.received_us, reading.measured_us, was_connected=was_connected)
+        lag.is_clock &= is_suspect
+        return reading._replace(measured_us=reading.received_us) if lag.is_clock else reading
 
     def _decide(self) -> None:
         """Accept the new readings that have come from their devices, and not from a broker's retained messages."""
-        self._live_devices.forget()
         for series, first in [*self._undecided.items()]:
-            newest, accepted = self._newest[series], self._accepted.get(series)
-            # A repetition changes nothing unless it is the first report since an attempt, so it needs no check.
-            is_repeat = accepted and accepted.value == newest.value and accepted.received_us > self._since_us[series]
+            newest = self._newest[series]
             # The list of devices may never catch up with the newest reading of a device that reports often.
-            times_s = first.measured_us / 1e6, first.received_us / 1e6
-            is_live = True if is_repeat else self._live_devices.was_heard(series[0], *times_s)
-            if is_live:
-                self._accepted[series] = newest
+            measured_s, arrived_s = first.measured_us / 1e6, first.received_us / 1e6
+            is_live = self._live_devices.was_heard(series[0], measured_s, arrived_s)
+            lag = self._lags[series]
+            if is_live is False and lag.is_clock and lag.lag_us <= _LATE_US:
+                # The device was not heard on arrival, so the lag may be the wait in a slow batch.
+                is_live = self._live_devices.was_heard(series[0], arrived_s - lag.lag_us / 1e6, arrived_s)
+                if is_live:
+                    self._accept(series, newest._replace(measured_us=newest.received_us - lag.lag_us))
+            elif is_live:
+                self._accept(series, newest)
+
             if is_live or (is_live is False and first is newest):
                 del self._undecided[series]
             elif is_live is False:
                 self._undecided[series] = newest
+
+    def _accept(self, series: _Series, reading: _Reading) -> None:
+        times_us = reading.measured_us, reading.received_us
+        accepted = self._accepted.get(series)
+        if not any(self._live_devices.was_retained(series[0], time_us / 1e6) for time_us in times_us):
+            self._retained.discard(series)
+        elif accepted and accepted.value == reading.value and accepted.received_us > self._since_us[series]:
+            return  # A broker's repetition must not replace the device's own report.
+        else:
+            self._retained.add(series)
+        self._accepted[series] = reading
 
 
 def convert_reading(control: Control, reading: float | str) -> ControlValue | None:

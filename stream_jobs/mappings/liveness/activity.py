@@ -4,13 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
+from stream_jobs.presence.announcements import Announcement
 from stream_jobs.presence.tracker import PresenceTracker
 
-__all__ = ["LAST_SEEN_FIELD", "DeviceActivity", "LastSeenTimes"]
+__all__ = ["LAST_SEEN_FIELD", "AvailabilityMessage", "DeviceActivity", "LastSeenTimes"]
 
 LAST_SEEN_FIELD = "last_seen"
 _DEVICES_MAX = 131_072
+
+
+class AvailabilityMessage(NamedTuple):
+    """A last will or an availability message. `is_online` is None for an empty one, which clears its topic."""
+
+    device: str
+    is_online: bool | None
+    retained: bool
+    is_cached: bool
+    """Whether its sender repeats the values of offline devices."""
 
 
 @dataclass(slots=True)
@@ -23,8 +35,18 @@ class DeviceActivity:
     clock_offsets_us: dict[str, int] = field(default_factory=dict)
     first_last_seen_us: dict[str, int] = field(default_factory=dict)
     """The `last_seen` of the devices for which the mapping knows no earlier one, as after a restart."""
+    availability_us: dict[AvailabilityMessage, int] = field(default_factory=dict)
+    """The latest time of receipt of each such message, in the order of those times."""
+    retained_us: dict[str, int] = field(default_factory=dict)
+    """The time of receipt of each device's latest retained values."""
     mapping: str = ""
     """The name of the mapping that has decoded the rows."""
+
+    def add_availability(self, message: AvailabilityMessage, received_us: int) -> None:
+        self.availability_us.pop(message, None)
+        self.availability_us[message] = received_us
+        if message.is_online:
+            self.indirect_rows[message.device] += 0  # The device is listed even if `fields` drops this reading.
 
     def record_in(self, tracker: PresenceTracker, time_us: int) -> None:
         repeated = {
@@ -41,6 +63,21 @@ class DeviceActivity:
         for device, offset_us in self.clock_offsets_us.items():
             if device not in repeated:
                 tracker.record_clock(device, time_us, offset_us)
+
+        for device, received_us in self.retained_us.items():
+            tracker.record_retained(device, received_us)
+        for message, received_us in self.availability_us.items():
+            announced = _make_announcement(message, received_us, time_us)
+            tracker.record_availability(message.device, announced, retained=message.retained)
+
+
+def _make_announcement(message: AvailabilityMessage, received_us: int, now_us: int) -> Announcement | None:
+    if message.is_online is None:
+        return None
+    if message.is_online:
+        return Announcement(is_online=True, since_us=received_us, returned_us=0 if message.retained else received_us)
+    # Signs of life are dated when they are recorded. Those that came before a will must not seem to follow it.
+    return Announcement(is_online=False, since_us=now_us, is_cached=message.is_cached and not message.retained)
 
 
 class LastSeenTimes:

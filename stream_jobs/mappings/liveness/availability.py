@@ -5,10 +5,12 @@ from __future__ import annotations
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import parse_payload
 
-__all__ = ["AVAILABILITY_PAYLOADS", "is_availability_topic", "read_online_state"]
+__all__ = ["AVAILABILITY_PAYLOADS", "STATE_TOPIC_ENDS", "is_availability_topic", "read_online_state"]
 
 AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
 _TOPIC_ENDS = ("/availability", "/LWT", "/lwt", "/will", "/online")
+STATE_TOPIC_ENDS = (*_TOPIC_ENDS, "/status")
+"""The topics that may say whether a device is online, apart from those of Sparkplug."""
 _PAYLOAD_BYTES_MAX = 4096
 _STATE_FIELDS = ("state", "status", "online", "availability", "value")
 _WORDS = {"online": True, "offline": False}
