@@ -48,10 +48,19 @@ def _find_refusal(request: ControlRequest, target: Target, now: datetime, *, is_
     if request.value == OFF:
         return ""
     if target.demands.forces:
-        return "an alarm forces this control; try again when it has ended"
+        return _explain_force(target)
     if request.revision != target.record.revision:
         return "the control has changed meanwhile; look at it and try again"
     return ""
+
+
+def _explain_force(target: Target) -> str:
+    if not any(demand.is_stale for demand in target.demands.forces):
+        return "an alarm forces this control; try again when it has ended"
+    return (
+        "an alarm forces this control, and cannot end while its sensor sends nothing; repair the sensor, "
+        "or remove the alarm's rule from the settings and choose again"
+    )
 
 
 def _apply(request: ControlRequest, target: Target, now_s: float) -> None:
@@ -59,6 +68,9 @@ def _apply(request: ControlRequest, target: Target, now_s: float) -> None:
     record.pause = ""
     record.is_used = True
     record.revision += 1
+    record.boots = ""
+    record.on_ended_s = 0.0
+    target.reset_set_time()
     target.end_hand()
 
     if request.value != AUTO:

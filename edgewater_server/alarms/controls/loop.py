@@ -8,6 +8,7 @@ Limits: a stop that was not clean counts as a crash of the server, and so clears
 
 from __future__ import annotations
 
+import math
 import uuid
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
@@ -34,8 +35,9 @@ from stream_jobs.jobs.state_store import StateEntries
 from .demands import DemandFinder
 from .judging import judge_request
 from .problems import list_blocked_controls, list_notices, list_problems, make_notice, update_state
-from .reports import ReportReader
-from .sending import ControlSender
+from .reports import Availability, Report, ReportReader
+from .returns import Presence, apply_presence, apply_report, resend_after_return
+from .sending import ControlSender, find_reason_to_withhold
 from .tables import (
     CONTROL_REQUESTS,
     ControlRequest,
@@ -48,6 +50,7 @@ from .target import RESTORED, Target
 from .target_set import TargetSet
 from .transport import ControlTransport
 from .wanted import Demands, TargetKey
+from .worker_progress import WorkerProgress
 
 __all__ = ["ControlLoop"]
 
@@ -74,6 +77,7 @@ class ControlLoop:
         self._clock = clock
         self._sender = ControlSender(make_transport, clock, self._verify_ownership)
         self._reports = ReportReader(directory, clock)
+        self._workers = WorkerProgress(clock.monotonic_s())
         self._targets = TargetSet(self._note_release)
         self._owner = uuid.uuid4().hex.encode()
         self._is_new_owner = False
@@ -132,6 +136,8 @@ class ControlLoop:
         self._decided_s = self._clock.monotonic_s()
         now_s = self._timeline.steady.timestamp()
         paused: set[TargetKey] = set()
+        if document is not None:
+            self._workers.note_status(document, self._decided_s)
         if self._foreign_tables:
             self._foreign_tables = list_foreign_tables(snapshot)
             self._apply_controls()
@@ -146,7 +152,9 @@ class ControlLoop:
         if self._controls:
             self._apply_reports(snapshot, now_s)
         self._judge_requests(snapshot, paused, now_s)
+        stalled_s = self._decided_s - self._workers.up_to_date_s
         for target in self._targets.active.values():
+            target.withheld = find_reason_to_withhold(target, stalled_s, now_s)
             target.record.hand_until = self._to_wall(target.record.hand_until_s) if target.hand_lapses else None
             update_state(target, now_s, self._decided_s)
 
@@ -186,7 +194,7 @@ class ControlLoop:
         """Return the targets whose pause has begun."""
 
         def is_disowned(rule: str, device: str) -> bool:
-            # An alarm that holds, and forces no more, has lost its `force` by an edit.
+            # An alarm that holds, and acts no more, has lost its `force` or `set` by an edit.
             return any(key[:2] == (rule, device) for key in (*tracker.ended_by_edit, *tracker.list_holding_keys()))
 
         for key, target in self._targets.active.items():
@@ -208,13 +216,50 @@ class ControlLoop:
 
         targets = self._targets.active
         since = {key: self._find_report_start(target) for key, target in targets.items() if target.control.confirm}
-        for key, report in self._reports.read(snapshot, self._controls, since).items():
-            arrived_s = (report.arrived_at + self._timeline.find_era(report.arrived_at).steady_offset).timestamp()
-            record = targets[key].record
-            was_settled = record.is_settled
-            is_judged = targets[key].note_report(report.value, arrived_s, now_s)
-            if is_judged and (report.value != record.reported or record.is_settled != was_settled):
-                record.reported, record.reported_at = report
+        reports = self._reports.read(snapshot, self._controls, since)
+        availability = self._reports.read_availability({key[1] for key, item in targets.items() if item.control.mqtt})
+        clock_offsets = self._reports.find_clock_offsets()
+        for key, target in targets.items():
+            presence = self._to_presence(availability.get(target.record.device) if target.control.mqtt else None)
+            apply_presence(target, presence, now_s)
+            target.clock_behind_s = clock_offsets.get(key, 0.0)
+            if key in reports:
+                self._apply_report(target, reports[key], now_s)
+            if key in since and not target.record.is_settled:
+                self._apply_earlier_report(target, now_s)
+            resend_after_return(target, now_s)
+
+    def _apply_report(self, target: Target, report: Report, now_s: float) -> None:
+        record = target.record
+        arrived_s = self._to_steady_s(report.arrived_at)
+        was_settled = record.is_settled
+        if not apply_report(target, report.value, arrived_s, now_s):
+            return
+
+        if report.value != record.reported:
+            record.live_report_s = 0.0
+        if report.value != record.reported or record.is_settled != was_settled:
+            record.reported, record.reported_at = report.value, report.arrived_at
+        if report.is_live:
+            target.note_live_report(arrived_s)
+
+    def _apply_earlier_report(self, target: Target, now_s: float) -> None:
+        # A report that arrived just before an attempt may have reached the lake only after it.
+        latest = self._reports.get_last_report(target.control, target.record.device)
+        if latest is not None and target.judged_s < self._to_steady_s(latest.arrived_at) < target.round.started_s:
+            self._apply_report(target, latest, now_s)
+        is_superseded = latest is None and target.judged_s > -math.inf
+        if not (is_superseded or target.clock_behind_s):
+            target.accept_earlier_report(now_s)
+
+    def _to_presence(self, availability: Availability | None) -> Presence | None:
+        if availability is None:
+            return None
+        returned_s = 0.0 if availability.returned_at is None else self._to_steady_s(availability.returned_at)
+        return Presence(availability.is_online, self._to_steady_s(availability.since), returned_s)
+
+    def _to_steady_s(self, at: datetime) -> float:
+        return (at + self._timeline.find_era(at).steady_offset).timestamp()
 
     def _find_report_start(self, target: Target) -> datetime:
         """Return the wall time after which reports count. It never goes back, since that would cost a query."""
@@ -279,6 +324,10 @@ class ControlLoop:
         if self._foreign_tables:
             return list_blocked_controls(self._declared, self._foreign_tables[0])
         return list_problems(self._targets.active.values(), self._targets.crowded)
+
+    def has_outage(self, device: str) -> bool:
+        """Return True if the mapping that hears `device` cannot hear its devices now."""
+        return self._reports.has_outage(device)
 
     def list_notices(self) -> list[Notice]:
         """Return the warnings and notes for the status."""

@@ -15,14 +15,18 @@ from edgewater.text.units import format_duration
 from edgewater_server.alarms.definition.config_types import sanitize_field
 from edgewater_server.alarms.definition.controls import OFF
 
-from .tables import Source, State, format_value
-from .target import Target
+from .demands import explain_lapse
+from .returns import BOOTS_MAX
+from .tables import Source, State, TargetRecord, format_value
+from .target import RESTORED, Target, Withheld
 from .target_set import TARGETS_MAX
 
-__all__ = ["list_blocked_controls", "list_notices", "list_problems", "make_notice", "update_state"]
+__all__ = ["PROBLEMS_MAX", "list_blocked_controls", "list_notices", "list_problems", "make_notice", "update_state"]
 
 UNCONFIRMED_S = 120.0
 PROBLEMS_MAX = 50
+_UNREPORTED_S = 600.0
+_ON_ENDED_S = 3600.0
 _NAMED_MAX = 5
 _CHANGED = "it was changed at the device"
 
@@ -42,6 +46,8 @@ def update_state(target: Target, steady_s: float, monotonic_s: float) -> None:
         record.state = State.PAUSED if cause == "paused" else State.PROBLEM
     elif record.wanted is None:
         record.state = State.IDLE
+    elif absence := _describe_absence(record):
+        record.state, record.detail = State.WAITING, absence
     elif record.is_changed_at_device:
         record.state, record.detail = State.CHANGED, "at the device, which is left as it is"
     elif not record.is_settled:
@@ -50,27 +56,79 @@ def update_state(target: Target, steady_s: float, monotonic_s: float) -> None:
         record.state = State.CONFIRMED if target.control.call or target.control.confirm else State.SENT
 
 
+def _describe_absence(record: TargetRecord) -> str:
+    if record.is_offline:
+        return "the device is offline"
+    return "the device is back, and has not reported its value" if record.unreported_since_s else ""
+
+
 def _find_problem(target: Target, steady_s: float, monotonic_s: float) -> tuple[str, str]:
     """Return the cause and the text of the target's worst problem, or two empty strings."""
     record, control = target.record, target.control
-    wanted = format_value(record.wanted)
+    if problem := _find_absence(target, steady_s) or _explain_withholding(target):
+        return problem
+
     is_overdue = bool(record.waiting_since_s) and steady_s - record.waiting_since_s >= UNCONFIRMED_S
     is_repeating = record.is_settled and bool(control.repeat_s)
     is_repeat_failing = is_repeating and monotonic_s - target.round.failing_since_s >= UNCONFIRMED_S
     if is_overdue or is_repeat_failing:
-        reason = target.round.failure
-        if not reason and control.confirm:
-            reason = f"the device does not report that value as its reading {control.confirm}"
-        text = f"the value was not {'repeated' if record.is_settled else 'confirmed'} for two minutes"
-        return "unconfirmed", f"{text}: {reason}" if reason else text
+        return "unconfirmed", _explain_unconfirmed(target)
     if record.pause:
-        return "paused", f"{record.pause}; choose a value or Auto to continue"
+        warning = ", and the machine may still be running" if record.pause == RESTORED else ""
+        return "paused", f"{record.pause}{warning}; choose a value or Auto to continue"
     if record.is_changed_at_device and record.source == Source.ALARM:
-        return "changed", f"{_CHANGED}, although an alarm wants {wanted}"
+        return "changed", f"{_CHANGED}, although an alarm wants {format_value(record.wanted)}"
+    if record.is_changed_at_device and record.hand == record.wanted == OFF:
+        return "running", "it was switched on at the device, although a person chose Off; choose Off again to stop it"
+    return _find_ended_value(target, steady_s) or ("", "")
+
+
+def _find_absence(target: Target, steady_s: float) -> tuple[str, str] | None:
+    record = target.record
+    is_known_off = record.is_settled and (record.reported if record.is_changed_at_device else record.wanted) == OFF
+    if record.offline_since_s and steady_s - record.offline_since_s >= UNCONFIRMED_S and not is_known_off:
+        return "offline", "the device has been offline for over two minutes, so its value is unknown"
+    if record.unreported_since_s and steady_s - record.unreported_since_s >= _UNREPORTED_S:
+        return "unreported", "the device has not reported its value for ten minutes since its return; choose a value"
+    return None
+
+
+def _explain_withholding(target: Target) -> tuple[str, str] | None:
+    if target.withheld is Withheld.RESTARTING:
+        return "restarts", (
+            f"the device has restarted {BOOTS_MAX} times in ten minutes, so it gets only off and forced values for "
+            "ten minutes; check its power supply"
+        )
+    if target.withheld is Withheld.STALLED:
+        age = format_duration(target.control.expires_s)
+        return "not-repeated", (
+            f"the value is no longer repeated, because the server has been behind with storing readings for {age}"
+        )
+    return None
+
+
+def _explain_unconfirmed(target: Target) -> str:
+    reason = target.round.failure
+    if not reason and target.clock_behind_s:
+        age = format_duration(target.clock_behind_s)
+        reason = f'its reports are dated {age} before their arrival; set its clock, or `time = ""` in its mapping'
+    if not reason and target.control.confirm:
+        reason = f"the device does not report that value as its reading {target.control.confirm}"
+    text = f"the value was not {'repeated' if target.record.is_settled else 'confirmed'} for two minutes"
+    return f"{text}: {reason}" if reason else text
+
+
+def _find_ended_value(target: Target, steady_s: float) -> tuple[str, str] | None:
+    """Return the problem of a value that no longer applies, although an alarm or a person still expects it."""
+    record, control = target.record, target.control
+    if target.is_set_spent and record.set_by:
+        limit = format_duration(control.set_for_s)
+        return "set-for", f"alarms have set it for {limit}, which is its `set_for`; choose Auto to let them continue"
     if target.demands.lapsed:
-        age = format_duration(control.expires_s)
-        return "stale", f"an alarm no longer sets it, because the alarm's device has had no reading for {age}"
-    return "", ""
+        return "stale", explain_lapse(target.demands.lapsed[0], control.expires_s)
+    if record.on_ended_s and steady_s - record.on_ended_s < _ON_ENDED_S:
+        return "on-ended", "the device has restarted, which ended a person's On; choose On to start it again"
+    return None
 
 
 def list_problems(targets: Iterable[Target], crowded: Collection[str]) -> list[ControlProblem]:
@@ -83,23 +141,24 @@ def list_problems(targets: Iterable[Target], crowded: Collection[str]) -> list[C
             prefix = "is paused:" if cause == "paused" else "has a problem:"
             name, device = target.key
             problems.append(ControlProblem(control=name, device=device, cause=cause, text=f"{prefix} {text}"[:500]))
-    return problems[:PROBLEMS_MAX]
+    return problems
 
 
 def list_blocked_controls(names: Iterable[str], table: str) -> list[ControlProblem]:
     """Return a problem for each control, because `table` is not Edgewater's."""
     text = f"does nothing, because another table has the name {table}; run `edgewater lake drop {table}`"
-    return [ControlProblem(control=name, device="", cause="foreign-table", text=text) for name in names][:PROBLEMS_MAX]
+    return [ControlProblem(control=name, device="", cause="foreign-table", text=text) for name in names]
 
 
 def list_notices(targets: Iterable[Target]) -> Iterator[Notice]:
     """Yield the lasting Offs, and the differences that are no problem, with one notice of each kind for a control."""
-    offs, changed, unchecked = (defaultdict[str, list[str]](list) for _ in range(3))
+    offs, forced, changed, unchecked = (defaultdict[str, list[str]](list) for _ in range(4))
     for target in targets:
         record = target.record
         device = label_device(record.device)
-        if record.hand == OFF:
-            offs[record.control].append(f"{device} (by {sanitize_field(record.user)})")
+        if record.hand == OFF and not record.is_changed_at_device:
+            group = offs if record.wanted == OFF else forced
+            group[record.control].append(f"{device} (by {sanitize_field(record.user)})")
         if record.state == State.CHANGED:
             changed[record.control].append(f"{device} (wanted {format_value(record.wanted)})")
         if record.state == State.CONFIRMED and target.round.check_error:
@@ -108,6 +167,8 @@ def list_notices(targets: Iterable[Target]) -> Iterator[Notice]:
     for name, items in offs.items():
         text = f"control {name} stays off until somebody chooses On or Auto: {_join(items)}"
         yield Notice(level="note", kind="control", name=f"{name} off", text=text[:500])
+    for name, items in forced.items():
+        yield make_notice(f"{name} forced", f"an alarm forces control {name} on, although it is Off: {_join(items)}")
     for name, items in changed.items():
         yield make_notice(f"{name} changed", f"control {name} was changed at the device: {_join(items)}")
     for name, items in unchecked.items():

@@ -16,19 +16,19 @@ from typing import NamedTuple
 from edgewater.errors import RetryError
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
+from edgewater_server.alarms.definition.controls import ON
 from stream_jobs.jobs.state_store import StateTakenError
 
-from .target import DEADLINE_S, Round, Target
+from .returns import is_restarting
+from .target import DEADLINE_S, REPORT_WAIT_S, Round, Target, Withheld
 from .transport import ControlTransport, RunResult, SendOutcome, SendResult
 from .wanted import TargetKey
 
-__all__ = ["ControlSender"]
+__all__ = ["ControlSender", "find_reason_to_withhold"]
 
 ATTEMPTS_MAX = 32
 CHECK_INTERVAL_S = 30.0
 _BACKOFF = Backoff(1.0, 30.0)
-_REPORT_WAIT_S = 5.0
-"""A device that has got a value has at least this long to report it before it gets it again."""
 _TIME_LEFT_S_MIN = 2.0
 
 
@@ -106,7 +106,7 @@ class ControlSender:
         current.check_due_s = now_s + CHECK_INTERVAL_S
         self._checks.pop(target.key, None)  # Its answer may be older than this one.
         target.note_success(result.run, steady_s)
-        current.due_s = now_s + max(_REPORT_WAIT_S, _BACKOFF.after_s(current.attempts))
+        current.due_s = now_s + max(REPORT_WAIT_S, _BACKOFF.after_s(current.attempts))
         if target.record.is_settled:
             current.attempts = 0
 
@@ -148,6 +148,8 @@ class ControlSender:
             return False
         if target.record.is_settled and not target.control.repeat_s:
             return False
+        if target.withheld is not None:
+            return False
         if target.key in self._attempts:
             return False
         if now_s < self._blocked_until_s.get(target.key, now_s):
@@ -165,6 +167,7 @@ class ControlSender:
         assert record.wanted is not None, "such a target is not due"
         current.attempts += 1
         current.value = record.wanted
+        target.attempted_s = steady_s
         if current.started_s == math.inf and not record.is_settled:
             current.started_s = target.reports_from_s = steady_s
         current.sent_s = self._clock.monotonic_s()
@@ -195,6 +198,23 @@ class ControlSender:
         """Drop the attempts that have not started."""
         if self._transport is not None:
             self._transport.close()
+
+
+def find_reason_to_withhold(target: Target, stalled_s: float, steady_s: float) -> Withheld | None:
+    """Return why the value must not be sent now, if so. The workers have not been up to date for `stalled_s`."""
+    record, control = target.record, target.control
+    if record.wanted is None or target.wants_safe_value:
+        return None
+    if is_restarting(target, steady_s):
+        return Withheld.RESTARTING
+
+    # A retry feeds the device's timer as a repeat does, and without stored rows nothing ends the retries.
+    is_repeat = bool(control.repeat_s) and (record.is_settled or target.round.done_s < math.inf)
+    if is_repeat and stalled_s >= control.expires_s:
+        return Withheld.STALLED
+    if is_repeat and record.is_settled and record.hand == ON and (record.is_offline or record.unreported_since_s):
+        return Withheld.UNREPORTED
+    return None
 
 
 def _apply_check(target: Target, check: _Check, steady_s: float) -> None:

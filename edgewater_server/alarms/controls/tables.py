@@ -149,6 +149,8 @@ class TargetRecord(msgspec.Struct, kw_only=True):
     message: str = ""
     removed_s: float = 0.0
     """When an edit removed it, if it has kept its whole state for a return."""
+    live_report_s: float = 0.0
+    """When a live report of `reported` arrived from a device that says whether it is online."""
     other_sent_s: float = 0.0
     """When a value other than `wanted` may last have been sent. No report from before then can confirm."""
     offline_since_s: float = 0.0

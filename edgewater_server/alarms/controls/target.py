@@ -7,32 +7,48 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 
 from edgewater_server.alarms.definition.controls import OFF, Control
 
 from .reports import confirms
 from .tables import Source, TargetRecord, Value
-from .wanted import Demands, TargetKey, find_wanted
+from .wanted import Demand, Demands, TargetKey, find_wanted
 
-__all__ = ["DEADLINE_S", "ENDED_FORCE", "RESTORED", "Round", "Target"]
+__all__ = ["DEADLINE_S", "ENDED_FORCE", "REPORT_WAIT_S", "RESTORED", "Round", "Target", "Withheld"]
 
 DEADLINE_S = 10.0
 """An attempt has no effect after this long."""
+REPORT_WAIT_S = 5.0
+"""A device that has got a value has at least this long to report it before it gets it again."""
 RESTORED = "the lake was restored or rolled back"
 ENDED_FORCE = "an edit or a retirement ended an alarm that forced it"
 _UNCONFIRMED_MAX = 16
+
+
+class Withheld(Enum):
+    """Why the wanted value is not sent for now."""
+
+    RESTARTING = auto()
+    """The device keeps booting."""
+    STALLED = auto()
+    """The server stores no rows, so no alarm could stop the machine, and its own timer must."""
+    UNREPORTED = auto()
+    """A repeat would start the machine again if a boot has ended a person's On."""
 
 
 @dataclass(slots=True, eq=False)
 class Round:
     """The attempts since the confirmation was last cleared. It is not stored.
 
-    `started_s` is the steady time of the first attempt. The other times are monotonic.
+    `started_s` and `done_s` are the steady times of the first attempt and of the first success. The other times are
+    monotonic.
     """
 
     started_s: float = math.inf
+    done_s: float = math.inf
     unconfirmed: tuple[Value, ...] = ()
     """The earlier values that were sent and never confirmed, so that their reports may still be on their way."""
     value: Value | None = None
@@ -58,11 +74,21 @@ class Target:
     demands: Demands = field(default_factory=Demands)
     round: Round = field(default_factory=Round)
     reports_from_s: float | None = None
+    judged_s: float = -math.inf
+    """When the latest report that has been judged arrived."""
+    online_since_s: float | None = None
+    attempted_s: float = 0.0
+    """When the wanted value was last sent. It is infinite if an earlier owner may have sent it until now."""
+    clock_behind_s: float = 0.0
+    """How far the device's clock is behind, if its latest report was ignored for that reason."""
+    withheld: Withheld | None = None
     is_newly_paused: bool = False
     problem: tuple[str, str] = ("", "")
     """The cause and the text, which are empty if there is none."""
 
     def __post_init__(self) -> None:
+        if self.record.wanted is not None and (self.control.repeat_s or not self.record.is_settled):
+            self.attempted_s = math.inf
         if self.record.sent_s and not self.record.is_settled:
             self.round.started_s = self.reports_from_s = self.record.sent_s
             self.round.value = self.record.wanted
@@ -81,16 +107,30 @@ class Target:
         """Whether a person's value ends after `hand_for`. Without a default, nothing would take its place."""
         return self.record.hand not in (None, OFF) and self.control.default is not None
 
+    @property
+    def wants_safe_value(self) -> bool:
+        """Whether it wants a `force` or off, which are sent however little is known of the device."""
+        return self.record.source == Source.FORCE or self.record.wanted == OFF
+
+    @property
+    def is_set_spent(self) -> bool:
+        """Whether alarms have used up `set_for`."""
+        return 0 < self.control.set_for_s <= self.record.set_total_s
+
     def apply_demands(self, demands: Demands, is_disowned: Callable[[str, str], bool], now_s: float) -> None:
-        """Follow the alarms. `is_disowned` tells, by rule and device, whether a `force` did not end by itself."""
+        """Follow the alarms. `is_disowned` tells, by rule and device, whether one did not end by itself."""
         record = self.record
-        forces = [(demand.rule, demand.device) for demand in demands.forces]
-        forced_by = json.dumps(forces) if forces else ""
-        if forced_by != record.forced_by:
-            ended = {(rule, device) for rule, device in json.loads(record.forced_by or "[]")}.difference(forces)
-            if any(is_disowned(*alarm) for alarm in ended):
-                self.pause(ENDED_FORCE)
+        forced_by = _encode_alarms(demands.forces)
+        if any(is_disowned(*alarm) for alarm in _list_ended_alarms(record.forced_by, forced_by)):
+            self.pause(ENDED_FORCE)
         record.forced_by = forced_by
+
+        sets = [demand for demand in (*demands.sets, *demands.lapsed) if demand.value != self.control.default]
+        set_by = _encode_alarms(sets)
+        ended = [] if sets else _list_ended_alarms(record.set_by, set_by)
+        if ended and not any(is_disowned(rule, device) for rule, device in ended):
+            self.reset_set_time()
+        record.set_by = set_by
         self.demands = demands
 
         if demands.forces and record.hand != OFF:
@@ -112,23 +152,50 @@ class Target:
         record.hand_until_s = 0.0
         record.user = ""
 
+    def reset_set_time(self) -> None:
+        self.record.set_total_s = self.record.set_since_s = 0.0
+
     def update_wanted(self, now_s: float) -> None:
         """Compute the wanted value, and have it sent if it is new."""
         record = self.record
         previous = record.wanted
-        self._store_wanted()
+        previous_source = record.source, record.rule, record.rule_device
+        self._store_wanted(now_s)
         if record.wanted != previous:
             self.clear_confirmation(now_s)
-        if record.source == Source.FORCE and record.is_changed_at_device:
+
+        # A new alarm stops a machine that its button has started, even if off was wanted already.
+        is_new_source = (record.source, record.rule, record.rule_device) != previous_source
+        is_new_stop = is_new_source and record.source == Source.ALARM and record.wanted == OFF
+        if record.is_changed_at_device and (record.source == Source.FORCE or is_new_stop):
             self.clear_confirmation(now_s)
 
-    def _store_wanted(self) -> None:
+    def _store_wanted(self, now_s: float) -> None:
         record = self.record
-        wanted = find_wanted(record, self.demands, self.control.default)
+        if 0 < self.control.set_for_s <= record.measure_set_s(now_s):
+            self._count_set_time(now_s, is_running=False)
+        demands = self.demands
+        if self.is_set_spent:
+            demands = replace(demands, sets=[])
+
+        wanted = find_wanted(record, demands, self.control.default)
+        self._count_set_time(now_s, is_running=wanted.source == Source.ALARM and wanted.value != self.control.default)
+        if wanted.value != record.wanted and self.attempted_s:
+            record.other_sent_s = min(self.attempted_s, now_s)
+            self.attempted_s = 0.0
         if (wanted.value, wanted.source) != (record.wanted, record.source):
             record.revision += 1
         record.wanted, record.source, record.rule, record.rule_device = wanted
         record.is_used |= wanted.value is not None
+
+    def _count_set_time(self, now_s: float, *, is_running: bool) -> None:
+        """The record changes only when the count starts or stops, so a calm pass stores nothing."""
+        record = self.record
+        if is_running:
+            record.set_since_s = record.set_since_s or now_s
+        else:
+            record.set_total_s = record.measure_set_s(now_s)
+            record.set_since_s = 0.0
 
     def clear_confirmation(self, now_s: float) -> None:
         """Have the wanted value sent until it is confirmed again."""
@@ -137,7 +204,7 @@ class Target:
         if self.round.value is not None:
             unconfirmed = (*unconfirmed[-_UNCONFIRMED_MAX:], self.round.value)
         self.round = Round(unconfirmed=() if record.is_settled else unconfirmed)
-        record.sent_s = 0.0
+        record.sent_s = record.unreported_since_s = 0.0
         record.is_settled = record.is_changed_at_device = False
         record.run = ""
         # The wait goes on across values, or an alarm that comes and goes would hide a dead actuator.
@@ -150,6 +217,7 @@ class Target:
 
     def note_success(self, run: str, now_s: float) -> None:
         """Apply an attempt of this round that is done."""
+        self.round.done_s = min(self.round.done_s, now_s)
         if self.control.confirm:
             self.note_run(run, now_s)
         else:
@@ -167,6 +235,29 @@ class Target:
         self.record.is_settled = True
         self.record.is_changed_at_device = False
         self.record.waiting_since_s = 0.0
+
+    def note_live_report(self, arrived_s: float) -> None:
+        """Remember when the device itself said `reported`, unless the stored time serves as well."""
+        if self.online_since_s is not None and not self._has_standing_report():
+            self.record.live_report_s = arrived_s
+
+    def _has_standing_report(self) -> bool:
+        """Return True if the device has been online since its report, and has been sent no other value."""
+        record = self.record
+        if self.online_since_s is None:
+            return False
+        return record.live_report_s >= self.online_since_s and record.live_report_s > record.other_sent_s
+
+    def accept_earlier_report(self, now_s: float) -> None:
+        """Confirm a value that the device had already, since some report only changes."""
+        record = self.record
+        if record.is_settled or record.wanted is None or record.reported is None:
+            return
+        if now_s - self.round.done_s < REPORT_WAIT_S:
+            return
+        if self._has_standing_report() and confirms(self.control, record.wanted, record.reported):
+            self._settle()
+            record.settled_s = record.live_report_s
 
     def note_report(self, value: Value, arrived_s: float, now_s: float) -> bool:
         """Apply the latest reading of `confirm`. Return False if it cannot be judged before a check of the run."""
@@ -202,7 +293,7 @@ class Target:
 
         if record.hand != OFF:
             self.end_hand()
-        self._store_wanted()  # What takes the place of a person's value must not undo the change either.
+        self._store_wanted(now_s)  # What takes the place of a person's value must not undo the change either.
         if record.wanted is None:
             self.clear_confirmation(now_s)
         else:
@@ -212,3 +303,16 @@ class Target:
             record.settled_s = arrived_s
             self.round = Round(sent_s=self.round.sent_s, check_due_s=self.round.check_due_s)
         return True
+
+
+def _encode_alarms(demands: Iterable[Demand]) -> str:
+    alarms = [(demand.rule, demand.device) for demand in demands]
+    return json.dumps(alarms) if alarms else ""
+
+
+def _list_ended_alarms(before: str, after: str) -> list[list[str]]:
+    """Return the rule and the device of each alarm that only the first of two encoded lists has."""
+    if before == after:
+        return []
+    remaining = json.loads(after or "[]")
+    return [alarm for alarm in json.loads(before or "[]") if alarm not in remaining]

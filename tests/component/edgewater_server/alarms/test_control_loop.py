@@ -52,6 +52,7 @@ class Site:
         self.sent = []
         self.outcome = SendOutcome.DONE
         self.function_run = "first"
+        self.status = {}
         self._seq = 0
 
     def start_send(self, control, device, value, deadline_s):
@@ -73,7 +74,7 @@ class Site:
             self.folder,
             self.lake,
             clock=self.clock,
-            read_status=lambda _: build_ingest_status(self.clock.time_us() / 1e6, {}),
+            read_status=lambda _: build_ingest_status(self.clock.time_us() / 1e6, {}) | self.status,
             control_transport=self,
         )
         self.run(0)
@@ -200,7 +201,7 @@ def test_calm_control_costs_nothing_until_its_function_restarts(site, monkeypatc
     transaction = site.lake.snapshot().transaction
     with monkeypatch.context() as patch:
         patch.setattr(InternalSnapshot, "query", None)
-        patch.setattr("edgewater_server.alarms.controls.demands.read_latest_device_times", None)
+        patch.setattr("edgewater_server.alarms.controls.demands.read_latest_arrivals", None)
         site.run(*[20] * 6)
     assert (site.sent, site.lake.snapshot().transaction) == (["on"], transaction)
 
@@ -273,6 +274,7 @@ def test_restore_voids_requests_and_values(site):
 
     assert tables.load_request(site.lake.snapshot(), request_id).verdict == "refused"
     assert (site.sent, site.view.state, site.view.wanted) == (["on"], "paused", None)
+    assert "may still be running" in site.view.detail
 
 
 def test_pattern_follows_devices_up_to_its_limit(site, monkeypatch):
