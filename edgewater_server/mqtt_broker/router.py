@@ -74,6 +74,12 @@ class Router:
             self._denials.record_denial(user, action, topic, describe_allowed_topics(user))
         return False
 
+    def _may_publish(self, user: str | None, message: Message) -> bool:
+        # Tasmota publishes an empty command to itself at each connection, and works as well without it.
+        if not message.payload and message.topic.endswith("/POWER") and self.is_permitted(user, "read", message.topic):
+            return self.is_permitted(user, "publish to", message.topic)
+        return self.allows(user, "publish to", message.topic)
+
     def _may_read(self, subscriber: Subscriber, topic: str) -> bool:
         return self.is_permitted(subscriber.user, "read", topic)
 
@@ -95,7 +101,7 @@ class Router:
         """Pass a message to its subscribers, as of `at_us` or now. Return False if the sender may not publish it."""
         if message.topic.startswith("$"):
             return True  # These topics are a broker's own, but a Mosquitto bridge reports its state there.
-        if sender is not None and not self.allows(sender.user, "publish to", message.topic):
+        if sender is not None and not self._may_publish(sender.user, message):
             return False
 
         message.arrived_s = time.monotonic()

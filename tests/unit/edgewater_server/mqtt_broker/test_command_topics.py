@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,8 @@ from edgewater_server.ca.sensor_passwords import add_sensor
 from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
 from edgewater_server.mqtt_broker.broker import EmbeddedBroker
 from edgewater_server.mqtt_broker.command_topics import CommandTopic, CommandTopicsFile, read_command_topics
+from edgewater_server.mqtt_broker.denied_publishes import DenialTracker
+from edgewater_server.mqtt_broker.router import Router
 from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.mqtt_broker.wire.incoming import Message
@@ -88,6 +91,20 @@ def test_broker_follows_the_alarm_services_last_good_copy(tmp_path: Path, monkey
     assert [command.control for command in controls.poll() or ()] == ["plugs", "valves", "shelly"]
     copy.write_text(CONTROLS.replace("shelly/command", "#"))
     assert controls.poll() is None
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload", "is_reported"),
+    [("cmnd/plug/POWER", b"", False), ("cmnd/plug/POWER", b"ON", True), ("cmnd/other/POWER", b"", True)],
+)
+def test_tasmotas_empty_command_to_itself_is_dropped_without_a_report(topic, payload, is_reported):
+    denials = Mock(spec=DenialTracker)
+    router = Router(AccessControlList(()), denials, 1000)
+    commands = [CommandTopic("plugs", "*", "cmnd/{device}/POWER")]
+    router.set_access(AccessControlList((), sensor_rules("plug"), commands), ["plug"])
+
+    assert not router.publish(Message(topic, payload), Mock(user="plug"))
+    assert denials.record_denial.called == is_reported
 
 
 def test_connected_plug_is_made_to_subscribe_again_when_it_gets_a_control(tmp_path: Path) -> None:
