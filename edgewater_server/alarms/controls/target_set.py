@@ -194,6 +194,7 @@ class TargetSet:
             target.record.state = State.IDLE
             target.record.removed_s = 0.0
             target.record.revision = next_revision
+            target.record.is_used |= target.is_set_spent  # Only the default can stop what alarms have started.
 
         if target.record.control != name:
             _log.info("control %s of %s continues as %s", target.record.control, device, name)

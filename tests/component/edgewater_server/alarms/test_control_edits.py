@@ -134,10 +134,9 @@ def test_control_that_returns_much_later_keeps_only_off_and_its_run_time(well):
     well.edit()
     well.run(3601)
 
-    well.edit(d=1, e=2, f=3)
-    assert [well.views[name].source for name in "def"] == ["user", "alarm", "alarm"]
-    well.run(3600, 0)
-    assert well.summarize() == {"d": "off", "e": "on", "f": "off"}
+    assert sorted(well.edit(d=1, e=2, f=3)) == [(1, "off"), (2, "on"), (3, "off")]
+    assert [well.views[name].source for name in "def"] == ["user", "alarm", "default"]
+    assert well.list_problems() == ["control:f/well:set-for"]
 
 
 @pytest.mark.parametrize("own_addresses", [False, True])

@@ -100,7 +100,7 @@ def test_sensor_an_hour_behind_is_told_from_a_silent_one(site):
     site.run(7200)
     send_for_fifteen_minutes(site, "level", 1.0, behind_s=3600)
     assert site.sent == []
-    assert "was dated 1 h before it arrived; set that device's clock" in get_problem(site)
+    assert "was dated 1 h 0 min before it arrived; set that device's clock" in get_problem(site)
 
     site.run(601)
     assert "no reading level" in get_problem(site)
