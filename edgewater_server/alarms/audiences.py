@@ -13,7 +13,14 @@ from edgewater.status.notices import Notice
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 
-__all__ = ["check_audiences", "choose_for_outage", "choose_substitutes", "list_excluded", "list_operators"]
+__all__ = [
+    "check_audiences",
+    "choose_for_control",
+    "choose_for_outage",
+    "choose_substitutes",
+    "list_excluded",
+    "list_operators",
+]
 
 
 def list_excluded(config: AlarmConfig) -> set[str]:
@@ -45,19 +52,35 @@ def choose_substitutes(config: AlarmConfig, name: str) -> set[str]:
     They are the other receivers of its rules, or those of all rules if there are none, and those of the rules for
     problems. A mail or chat receiver with several addresses is notified itself too, because the others may work.
     """
-
-    def list_others(rules: Iterable[AlarmRule]) -> set[str]:
-        return list_operators(config, rules) - {name}
-
-    substitutes = list_others(_list_rules(config, RuleKind.PROBLEM))
     own_rules = [rule for rule in config.alarms.values() if name in rule.to]
-    if own_rules or not substitutes:
-        substitutes |= list_others(own_rules) or list_others(config.alarms.values())
+    substitutes = _choose_operators(config, own_rules, failing=name)
 
     receiver = config.receivers.get(name)
     if receiver is not None and receiver.built_in and receiver.is_person and len(receiver.places) > 1:
         substitutes.add(name)
     return substitutes
+
+
+def choose_for_control(config: AlarmConfig, name: str) -> set[str]:
+    """Return the receivers to notify when the control `name` has a problem.
+
+    They are those of the rules that set or force it, or of all rules if there are none, and those of the rules for
+    problems.
+    """
+    own_rules = [rule for rule in config.alarms.values() if name in dict(rule.sets + rule.forces)]
+    return _choose_operators(config, own_rules)
+
+
+def _choose_operators(config: AlarmConfig, own_rules: list[AlarmRule], failing: str | None = None) -> set[str]:
+    """Return the receivers to notify of a failure in something that `own_rules` use, except for `failing`."""
+
+    def list_others(rules: Iterable[AlarmRule]) -> set[str]:
+        return list_operators(config, rules) - {failing}
+
+    operators = list_others(_list_rules(config, RuleKind.PROBLEM))
+    if own_rules or not operators:
+        operators |= list_others(own_rules) or list_others(config.alarms.values())
+    return operators
 
 
 def check_audiences(config: AlarmConfig) -> list[Notice]:

@@ -101,7 +101,9 @@ class RuleEvaluators:
 
         built_in_alarms = [*self._built_in.evaluate(document, self._rules, tracker, now)]
         tracker.update_kind(RuleKind.BUILT_IN, built_in_alarms, now)
-        problem_alarms = self._problems.evaluate(document, self._rules, details, tracker.is_holding)
+        problem_alarms = self._problems.evaluate(
+            document, self._rules, details, tracker.is_holding, self._built_in.list_informed
+        )
         tracker.update_kind(RuleKind.PROBLEM, problem_alarms, now)
 
     def evaluate_thresholds(

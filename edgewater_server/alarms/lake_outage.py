@@ -1,4 +1,6 @@
-"""Tell the receivers of problem rules that the alarm service cannot use the lake, for example on a full disk.
+"""Tell the receivers of problems that the alarm service cannot use the lake, for example on a full disk.
+
+They are those of the rules for problems, and those of the controls' built-in alarms.
 
 Every other message is stored in the lake before it is sent, which is impossible then. These messages are recorded in a
 file of their own (see `outage_file.py`), and are retried until they arrive. They are not sent to lamps and calls, whose
@@ -39,6 +41,8 @@ from edgewater_server.alarms.delivery.destinations import (
 from edgewater_server.alarms.delivery.notification import FIELDS, Notification
 from edgewater_server.alarms.delivery.retries import REPEAT_AFTER_S, Retry
 
+from .audiences import choose_for_control
+from .control_alarms import CONTROL_ALARM_DELAY
 from .occurrence import Occurrence, format_alarm_time
 from .outage_file import OutageFile
 from .receivers.failures import describe_delivery_error
@@ -145,14 +149,14 @@ class LakeOutageNotifier:
             self._since_s = now_s
         self._failed_s = now_s
 
-        for rule in rules.alarms.values():
-            if rule.kind == RuleKind.PROBLEM and now_s - self._since_s >= rule.hold_s and rule.is_active_at(now):
+        for rule in _list_notifying_rules(rules):
+            if now_s - self._since_s >= rule.hold_s and rule.is_active_at(now):
                 self._announce_start(self._outage, rule, reason, rules)
         self._send_due(rules)
 
     def note_success(self, rules: AlarmConfig) -> None:
         """Record a pass that has succeeded, which ends the outage."""
-        if any(rule.kind == RuleKind.PROBLEM for rule in rules.alarms.values()):
+        if rules.controls or any(rule.kind == RuleKind.PROBLEM for rule in rules.alarms.values()):
             self._file.reserve()
         if self._outage is not None:
             self._announce_end(self._outage, rules)
@@ -166,7 +170,8 @@ class LakeOutageNotifier:
         self._send_due(rules)
 
     def _announce_start(self, outage: _Outage, rule: AlarmRule, reason: str, rules: AlarmConfig) -> None:
-        problem = f"{_SUBJECT}, and sends no other alarms until it can: {reason}"
+        effect = "sends no other alarms and changes no control" if rules.controls else "sends no other alarms"
+        problem = f"{_SUBJECT}, and {effect} until it can: {reason}"
         occurrence = Occurrence(rule, "", _KEY, outage.since, more={"problem": problem})
         fields = dict.fromkeys(FIELDS, "") | {
             "alarm": rule.name,
@@ -266,6 +271,16 @@ class LakeOutageNotifier:
         if content != self._stored:
             self._file.write(content)
             self._stored = content
+
+
+def _list_notifying_rules(rules: AlarmConfig) -> list[AlarmRule]:
+    """Return the rules for problems, and one that stands in for the alarms of controls, which need the lake."""
+    notifying = [rule for rule in rules.alarms.values() if rule.kind == RuleKind.PROBLEM]
+    if receivers := {receiver for name in rules.controls for receiver in choose_for_control(rules, name)}:
+        hold_s = CONTROL_ALARM_DELAY.total_seconds()
+        to = tuple(sorted(receivers))
+        notifying.append(AlarmRule(name=_SUBJECT, kind=RuleKind.BUILT_IN, to=to, text="{problem}", hold_s=hold_s))
+    return notifying
 
 
 def _skip_repeated(queue: _Queue) -> None:

@@ -91,7 +91,8 @@ class Occurrence:
         headline, subject = self._choose_templates(has_unit=bool(fields["unit"]))
 
         critical = "[critical] " if self.alarm.severity == "critical" else ""
-        sanitize = _sanitize_problem if self.alarm.kind == RuleKind.PROBLEM else sanitize_field
+        is_problem = self.alarm.kind in (RuleKind.PROBLEM, RuleKind.BUILT_IN)
+        sanitize = _sanitize_problem if is_problem else sanitize_field
         text = critical + fill_template(headline, fields, sanitize).strip()
         return text, fill_template(subject, fields, sanitize).strip()
 

@@ -49,6 +49,9 @@ _STORED_AFTER_S = 10.0
 _NAMED_MAX = 3
 _BUILT_IN_KINDS = ("deployment", "receiver")
 
+_ControlAudience = Callable[[Condition, AlarmConfig], set[str]]
+"""A function that returns the receivers who get a control's problem from its built-in alarm."""
+
 
 class _Tracked(msgspec.Struct):
     """A problem that one rule follows.
@@ -79,14 +82,23 @@ class _Tracked(msgspec.Struct):
             return self.key  # Its alarm lasts an hour, and would hide the device's next problems.
         if self.key.startswith("damage:"):
             return "damage:"
+        if self.key.startswith("control:"):
+            return self.key  # Some receivers get it from a built-in alarm, and would miss what shares its alarm.
         return self.family or self.key
 
 
 class _Stack:
     """The status of one evaluation, with the indexes that the rules need."""
 
-    def __init__(self, document: IngestStatus, rules: AlarmConfig, device_details: DeviceDetails) -> None:
+    def __init__(
+        self,
+        document: IngestStatus,
+        rules: AlarmConfig,
+        device_details: DeviceDetails,
+        control_audience: _ControlAudience,
+    ) -> None:
         self._rules = rules
+        self._control_audience = control_audience
         self.excluded = list_excluded(rules)
         self._listing = document["problems"]
         self._is_list_complete = document["devices"]["known"] <= len(document["devices"]["devices"])
@@ -140,7 +152,10 @@ class _Stack:
         return self._owners[rule.name, device]
 
     def list_informed(self, problem: Condition) -> set[str]:
-        """Return the receivers to which the built-in alarm about disconnected services reports this problem."""
+        """Return the receivers to which a built-in alarm about a control or a disconnection reports this problem."""
+        if problem.kind == "control":
+            return self._control_audience(problem, self._rules)
+
         is_disconnection = problem.cause in ("not-running", "blocked") or problem.cause.startswith("broker-")
         is_reported = problem.kind == "service" and is_disconnection and problem.part in self._services_with_outage
         is_gap = (problem.part, problem.cause) in (("log", "unreachable"), ("bridge", "missing"))
@@ -190,6 +205,7 @@ class ProblemEvaluator:
         rules: AlarmConfig,
         device_details: DeviceDetails,
         is_holding: Callable[[AlarmKey], bool],
+        control_audience: _ControlAudience,
     ) -> list[Occurrence]:
         """Return the alarms that are open, and those that have ended since the last evaluation."""
         problem_rules = [rule for rule in rules.alarms.values() if rule.kind == RuleKind.PROBLEM]
@@ -201,7 +217,7 @@ class ProblemEvaluator:
 
         occurrences = []
         if problem_rules:
-            stack = _Stack(document, rules, device_details)
+            stack = _Stack(document, rules, device_details, control_audience)
             for rule in problem_rules:
                 occurrences += self._evaluate_rule(rule, by_rule[rule.name], stack)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from edgewater.settings.toml_file import TomlFile
 from edgewater.text.name_patterns import make_matcher
+from edgewater_server.alarms.audiences import choose_for_control
 from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.gateway.call_rules import find_call_rule
 
@@ -26,6 +27,13 @@ def check_controls(config: AlarmConfig, file: Path) -> list[str]:
     warnings = list(_check_rules(config, document))
     for control in config.controls.values():
         warnings += _check_control(config, control, document)
+
+    if unwatched := [name for name in config.controls if not choose_for_control(config, name)]:
+        warnings.append(
+            f"{document.location('controls', unwatched[0])}: nobody is notified if control {' or '.join(unwatched)} "
+            "has a problem; add a rule with problems = true for a receiver that takes built-in alarms, such as a mail "
+            "address without a selector"
+        )
     return warnings
 
 

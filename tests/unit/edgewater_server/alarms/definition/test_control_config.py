@@ -163,6 +163,7 @@ def test_child_with_its_gateways_site_stays_watched_but_acts_only_on_request(
 
 CALL = '[to.old]\ncall = "relay"\nstart = {}\ndevice = '
 LAMP = '[to.old]\nserver = "mqtt://h"\ntext = "1"\nover = "0"\nmqtt = '
+OPERATOR = '\n[[alarms]]\nname = "problems"\nproblems = true\nto = "log"\n[to.log]\nfile = "alarms.jsonl"\n'
 
 
 @pytest.mark.parametrize(
@@ -184,7 +185,7 @@ LAMP = '[to.old]\nserver = "mqtt://h"\ntext = "1"\nover = "0"\nmqtt = '
     ids=range(12),
 )
 def test_check_lists_controls_and_warns_of_likely_mistakes(tmp_path: Path, text: str, warning: str) -> None:
-    findings = check_alarms(write(tmp_path, text), tmp_path, None, ())
+    findings = check_alarms(write(tmp_path, text + OPERATOR), tmp_path, None, ())
     assert (findings.errors, findings.loaded["controls"]) == ([], ["pump", "heating"])
     assert [warning in found for found in findings.warnings] == ([True] if warning else [])
 
