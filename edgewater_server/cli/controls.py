@@ -32,7 +32,7 @@ _NAMES_MAX = 10
 
 def add_controls_command(parser: argparse.ArgumentParser) -> None:
     """Add the options and the subcommand of `edgewater controls` to its parser."""
-    parser.description = "Lists each control's wanted value, the reason for it, and what its device reports."
+    parser.description = "Lists what each control's device reports, the wanted value, and the reason for it."
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = f"examples:\n  edgewater controls\n{_SET_EXAMPLES}"
     parser.add_argument("--json", action="store_true", help="print the list as JSON")

@@ -167,18 +167,29 @@ def _may_use(user: ControlsUser, view: ControlView) -> bool:
 
 def _describe_view(user: ControlsUser, view: ControlView, now: datetime, zone: ZoneInfo) -> dict[str, Any]:
     from edgewater_server.alarms.controls.tables import AUTO, Source, State
-    from edgewater_server.alarms.controls.views import describe_control
+    from edgewater_server.alarms.controls.views import build_headline, describe_control, explain_control, limit_view
 
+    may_use = _may_use(user, view)
+    if user.visible is not None:
+        view = limit_view(view)
+    if not user.is_editor:
+        view = msgspec.structs.replace(view, topic="")
+
+    headline = build_headline(view, now, zone)
+    has_problem = view.state in (State.PROBLEM, State.PAUSED)
     chosen = {Source.USER: view.wanted, Source.ALARM: AUTO, Source.DEFAULT: AUTO}.get(view.source)
     return {
         "control": view.control,
         "device": view.device,
         "range": view.range,
         "revision": view.revision,
-        "may_use": _may_use(user, view),
+        "may_use": may_use,
         "chosen": chosen,
-        "text": describe_control(view, now, zone, limited=user.visible is not None),
-        "needs_attention": view.state in (State.PROBLEM, State.PAUSED) or view.source == Source.FORCE,
+        "headline": headline.value,
+        "headline_note": headline.note,
+        "explanation": explain_control(view, now, zone),
+        "text": describe_control(view, now, zone),
+        "needs_attention": has_problem or view.is_offline or view.source == Source.FORCE,
     }
 
 

@@ -3,22 +3,32 @@
 from __future__ import annotations
 
 from datetime import datetime, tzinfo
+from typing import NamedTuple
 
 import msgspec
 
 from edgewater.protocol.names import label_device
-from edgewater.text.units import format_duration
+from edgewater_server.alarms.receivers.payloads import format_topic
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .tables import Declaration, Source, State, TargetRecord, Value, format_value, load_controls
 
-__all__ = ["ControlView", "describe_control", "limit_view", "list_controls"]
+__all__ = [
+    "ControlView",
+    "Headline",
+    "build_headline",
+    "describe_control",
+    "explain_control",
+    "limit_view",
+    "list_controls",
+]
 
 
 class ControlView(msgspec.Struct, frozen=True, kw_only=True):
     """A control on one device. `kind` is "switch" or "number", and `TargetRecord` describes the other fields.
 
-    `user` and `until` are set only if the wanted value is a person's.
+    `user` and `until` are set only if the wanted value is a person's. `topic` is where the commands go, and is
+    empty for a function. `is_waiting` is true until the wanted value is confirmed, also once that is a problem.
     """
 
     control: str
@@ -39,6 +49,18 @@ class ControlView(msgspec.Struct, frozen=True, kw_only=True):
     until: datetime | None
     reported: Value | None
     reported_at: datetime | None
+    is_offline: bool = False
+    is_unreported: bool = False
+    """Whether the device has returned and not reported since, so that `reported` may be out of date."""
+    is_waiting: bool = False
+    topic: str = ""
+
+
+class Headline(NamedTuple):
+    """What is known of the device, such as "On", and how, such as "reported since 14:02"."""
+
+    value: str
+    note: str
 
 
 def list_controls(
@@ -75,33 +97,58 @@ def _build_view(declaration: Declaration, target: TargetRecord) -> ControlView:
         until=target.hand_until if is_by_user else None,
         reported=target.reported,
         reported_at=target.reported_at,
+        is_offline=target.is_offline,
+        is_unreported=bool(target.unreported_since_s),
+        is_waiting=target.wanted is not None and not target.is_settled,
+        topic=format_topic(declaration.topic, {"device": target.device}),
     )
 
 
 def limit_view(view: ControlView) -> ControlView:
-    """Return what a limited viewer may know: no names of users, and no rule of another device."""
-    view = msgspec.structs.replace(view, users=(), user="")
+    """Return what a limited viewer may know: no names of users, no topic, and no rule of another device."""
+    view = msgspec.structs.replace(view, users=(), user="", topic="")
     if view.rule_device != view.device:
         return msgspec.structs.replace(view, rule="", rule_device="")
     return view
 
 
-def describe_control(view: ControlView, now: datetime, zone: tzinfo | None = None, *, limited: bool = False) -> str:
-    """Return text such as "Wanted on, by anna until 16:00. Reported off, 3 min ago.".
+def build_headline(view: ControlView, now: datetime, zone: tzinfo | None = None) -> Headline:
+    """Return the device's state. A value that is merely wanted or sent is none."""
+    if view.is_offline or view.is_unreported:
+        note = "no report" if view.reported is None else f"last reported {format_value(view.reported)}"
+        return Headline("Offline" if view.is_offline else "Unknown", note)
+    if view.reported is not None and view.reported_at is not None:
+        since = _format_time(view.reported_at, now, zone)
+        return Headline(format_value(view.reported).capitalize(), f"reported since {since}")
+    if view.state == State.CONFIRMED:
+        return Headline(format_value(view.wanted).capitalize(), "confirmed")
+    return Headline("Unknown", "no report")
 
-    Times are in `zone`, or else in the local time zone. With `limited`, it describes `limit_view(view)`.
+
+def describe_control(view: ControlView, now: datetime, zone: tzinfo | None = None) -> str:
+    """Return text such as "Reported off since 14:02. Wanted on, by anna until 16:00.".
+
+    Times are in `zone`, or else in the local time zone.
     """
-    if limited:
-        view = limit_view(view)
+    explanation = explain_control(view, now, zone)
+    if view.is_offline or view.is_unreported:
+        headline = build_headline(view, now, zone)
+        return f"{headline.value}, {headline.note}. {explanation}"
+    if view.reported is not None and view.reported_at is not None:
+        since = _format_time(view.reported_at, now, zone)
+        return f"Reported {format_value(view.reported)} since {since}. {explanation}"
+    return explanation
 
+
+def explain_control(view: ControlView, now: datetime, zone: tzinfo | None = None) -> str:
+    """Return what is wanted and why, and what keeps the device from it."""
     sentences = ["Nothing is wanted"]
     if view.wanted is not None:
         sentences = [f"Wanted {format_value(view.wanted)}, {_describe_source(view, now, zone)}"]
-    if view.reported is not None and view.reported_at is not None:
-        age = format_duration((now - view.reported_at).total_seconds())
-        sentences.append(f"Reported {format_value(view.reported)}, {age} ago")
     if state := _describe_state(view):
         sentences.append(state)
+    if view.is_waiting and view.topic and not view.is_offline:
+        sentences.append(f"Commands go to the topic {view.topic}")
     return " ".join(f"{sentence.removesuffix('.')}." for sentence in sentences)
 
 
@@ -112,14 +159,18 @@ def _describe_source(view: ControlView, now: datetime, zone: tzinfo | None) -> s
         text = f"by {view.user or 'hand'}"
         if view.until is None:
             return text
-        until = view.until.astimezone(zone)
-        is_today = until.date() == now.astimezone(zone).date()
-        return f"{text} until {until:%H:%M}" if is_today else f"{text} until {until:%d %b %H:%M}"
+        return f"{text} until {_format_time(view.until, now, zone)}"
 
     alarm = f'the alarm "{view.rule}"' if view.rule else "an alarm"
     if view.rule_device not in ("", view.device):
         alarm += f" of {label_device(view.rule_device)}"
     return f"forced by {alarm}" if view.source == Source.FORCE else f"by {alarm}"
+
+
+def _format_time(at: datetime, now: datetime, zone: tzinfo | None) -> str:
+    local = at.astimezone(zone)
+    is_today = local.date() == now.astimezone(zone).date()
+    return f"{local:%H:%M}" if is_today else f"{local:%d %b %H:%M}"
 
 
 def _describe_state(view: ControlView) -> str:

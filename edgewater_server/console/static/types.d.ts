@@ -444,6 +444,12 @@ declare namespace Api {
     may_use: boolean;
     /** A person's value, or "auto". */
     chosen: string | number | null;
+    /** What is known of the device, such as "On", "21.5" or "Offline", and since when. */
+    headline: string;
+    headline_note: string;
+    /** What is wanted, and what keeps the device from it. */
+    explanation: string;
+    /** Both in one text. */
     text: string;
     needs_attention: boolean;
   }

@@ -25,6 +25,17 @@ def open_on_phone(browser, stack, address):
     assert browser.value(f"$({OFF!r}).offsetHeight") >= 48
 
 
+def check_report_is_first_and_largest(browser, control, expected):
+    """Only the control's name may be above the report."""
+    parts = browser.value(f"""[...$({control!r}).querySelectorAll('h3, b, .buttons > *, .state')].map((part) => ({{
+        text: part.textContent, top: part.getBoundingClientRect().top,
+        size: parseFloat(getComputedStyle(part).fontSize),
+    }}))""")
+    name, report, *others = sorted(parts, key=lambda part: part["top"])
+    assert report["text"] == expected
+    assert report["size"] > max(part["size"] for part in (name, *others))
+
+
 def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(browser, tmp_path, monkeypatch):
     monkeypatch.setattr(password_files, "_SCRYPT_MEMORY", {"n": 2, "r": 1})
     write_points(tmp_path, "oak-well", "depth", [(int(time.time()) - 60 * age, 4.0 + age % 3) for age in range(30)])
@@ -51,6 +62,17 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         wait_for_text(browser, PUMP, "Wanted on, by somebody at the console")
         browser.picture(tmp_path / "editor-device-without-rows.png")
 
+        for width, height in ((1440, 900), PHONE):
+            browser.open(f"{stack.url}/device.html?id=oak-well", width=width, height=height)
+            wait_for_text(browser, HEATING, "Commands go to the topic estate/oak-well/set.")
+            check_report_is_first_and_largest(browser, HEATING, "19.5")
+            browser.picture(tmp_path / f"editor-device-{width}.png")
+
+            browser.open(f"{stack.url}/dashboard.html?id={identifier}", width=width, height=height)
+            wait_for_text(browser, PUMP, "Offline")
+            check_report_is_first_and_largest(browser, PUMP, "Offline")
+            browser.picture(tmp_path / f"editor-panel-{width}.png")
+
         set_password(tmp_path, "oak", PASSWORD, devices="site=oak")
         stack.console.app.access = Authenticator(ConsoleUsers(tmp_path))
         sign_in(browser, stack, "oak")
@@ -60,6 +82,7 @@ def test_editor_and_customer_switch_a_pump_and_a_stale_page_sends_only_off(brows
         choose(browser, HEATING, "Set")
         wait_for_text(browser, HEATING, "Wanted 22.5, by hand")
         wait_for_text(browser, HEATING, "Accepted")
+        assert "estate/" not in browser.value("document.body.innerHTML")
         browser.picture(tmp_path / "customer-device.png")
 
         open_on_phone(browser, stack, f"dashboard.html?id={identifier}")

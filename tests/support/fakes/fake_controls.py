@@ -16,7 +16,9 @@ from lake.devices.registry import update_registry
 
 DECLARATIONS = {
     "pump": Declaration(name="pump", device="*-well", users=("oak", "el*"), default="off"),
-    "heating": Declaration(name="heating", device="oak-well", range=(5, 25), users=("oak",)),
+    "heating": Declaration(
+        name="heating", device="oak-well", range=(5, 25), users=("oak",), topic="estate/{device}/set"
+    ),
     "valve": Declaration(name="valve", device="oak-well", default="on"),
 }
 
@@ -25,9 +27,18 @@ def build_targets(now: datetime) -> list[TargetRecord]:
     by_hand = {"source": Source.USER, "user": "anna", "hand_until": now + timedelta(hours=2)}
     by_alarm = {"source": Source.FORCE, "rule": "elm is dry", "rule_device": "elm-well"}
     reported = {"reported": 19.5, "reported_at": now - timedelta(minutes=3)}
+    offline = {"is_offline": True, "reported": "on", "reported_at": now, "detail": "the device is offline"}
     return [
         TargetRecord(control="pump", device="oak-well", revision=3, wanted="off", source=Source.DEFAULT),
-        TargetRecord(control="pump", device="elm-well", revision=3, wanted="off", source=Source.DEFAULT),
+        TargetRecord(
+            control="pump",
+            device="elm-well",
+            revision=3,
+            wanted="off",
+            source=Source.DEFAULT,
+            state=State.WAITING,
+            **offline,
+        ),
         TargetRecord(control="pump", device="new-well"),
         TargetRecord(control="heating", device="oak-well", wanted=21.0, state=State.WAITING, **by_hand, **reported),
         TargetRecord(control="valve", device="oak-well", wanted="off", state=State.CONFIRMED, **by_alarm),

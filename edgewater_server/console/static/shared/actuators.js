@@ -1,4 +1,4 @@
-// The project's controls: what is wanted, what the device reports, and the buttons that change it.
+// The project's controls: what the device reports, what is wanted, and the buttons that change it.
 //
 // A page that is out of date sends nothing but Off. The alarm service checks that again.
 
@@ -152,9 +152,10 @@ function Actuator({ control, label, shown, isLost, refresh }) {
   const isVerdictShown = verdict && (verdict.level !== "well" || nowS - verdict.at < ACCEPTED_SHOWN_S);
   const staleNote = control.may_use && !control.range ? "Only Off can be sent." : "";
   return html`
-    <li class="actuator" data-control=${control.control}>
+    <li class="actuator ${isCurrent() && shown.answer.is_operated ? "" : "outdated"}" data-control=${control.control}>
       <h3>${safeText(control.control)} ${label && html`<span class="soft">${safeText(label)}</span>`}</h3>
-      <p class="state">${control.needs_attention && mark("warn")}${safeText(control.text)}</p>
+      <p class="reported"><b>${safeText(control.headline)}</b> <span class="soft">${control.headline_note}</span></p>
+      <p class="state">${control.needs_attention && mark("warn")}${safeText(control.explanation)}</p>
       ${
         control.may_use
           ? html`<div class="buttons" role="group" aria-label="${control.control} ${label ?? ""}">${buttons}</div>`

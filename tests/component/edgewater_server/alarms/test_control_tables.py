@@ -20,7 +20,7 @@ from edgewater_server.alarms.controls.tables import (
     TargetRecord,
     Verdict,
 )
-from edgewater_server.alarms.controls.views import describe_control, list_controls
+from edgewater_server.alarms.controls.views import describe_control, limit_view, list_controls
 from lake.commits import open_commits
 from lake.devices.erasure import erase_device
 from lake.doctor.stream_tables import find_stream_conflicts
@@ -78,10 +78,13 @@ def test_later_rows_clear_values_and_times_and_withdraw_a_declaration(commits):
 def test_a_limited_viewer_reads_no_user_and_no_rule_of_another_device(commits):
     def describe():
         (view,) = list_controls(commits.snapshot(), device="well")
-        return [describe_control(view, NOON, UTC, limited=limited) for limited in (False, True)]
+        return [describe_control(shown, NOON, UTC) for shown in (view, limit_view(view))]
 
-    rest = "until 16:00. Reported off, 3 min ago. Waiting for confirmation."
-    assert describe() == [f"Wanted on, by anna {rest}", f"Wanted on, by hand {rest}"]
+    text = "Reported off since 11:57. Wanted on, by {} until 16:00. Waiting for confirmation."
+    assert describe() == [text.format("anna"), text.format("hand")]
+
+    store(commits, replace(PUMP, unreported_since_s=1.0))
+    assert describe()[0].startswith("Unknown, last reported off. Wanted on")
 
     store(commits, replace(PUMP, source=Source.FORCE, rule="low", rule_device="tank", state=State.SENT, reported=None))
     assert describe() == [

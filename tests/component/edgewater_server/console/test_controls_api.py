@@ -95,6 +95,23 @@ def test_unseen_device_answers_like_an_unknown_one_although_users_matches(page, 
     assert len(service.requests) == earlier
 
 
+@pytest.mark.parametrize(("user", "sees_topic"), [("anna", True), ("guest", False), ("oak", False)])
+def test_only_editors_see_the_topic_of_a_waiting_control(page, user, sees_topic):
+    sign_in(page, user)
+    assert ("estate/oak-well/set" in str(read_controls(page))) == sees_topic
+
+
+def test_headline_is_what_the_device_reports_and_never_what_is_only_wanted(page):
+    sign_in(page, "anna")
+    headlines = {name: control["headline"] for name, control in read_controls(page).items()}
+    assert headlines == {"heating": "19.5", "pump": "Unknown", "valve": "Off"}
+
+    offline = read_controls(page, "elm-well")["pump"]
+    assert (offline["headline"], offline["headline_note"]) == ("Offline", "last reported on")
+    assert offline["text"].startswith("Offline, last reported on. Wanted off")
+    assert offline["needs_attention"]
+
+
 def test_limited_viewer_gets_no_names_of_users_and_no_rule_of_another_device(page):
     sign_in(page, "guest")
     controls = read_controls(page)
