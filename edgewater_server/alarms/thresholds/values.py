@@ -282,7 +282,7 @@ def read_latest_arrivals(
         WHERE r.received_at >= ? AND device IN ? AND ({is_value}) AND {IS_LIVE_SQL} GROUP BY device"""  # noqa: S608 - quoted
     relations = [_select_arrived_since(snapshot, table, since) for table in tables]
 
-    arrivals = {}
+    arrivals: dict[str, Arrival] = {}
     for batch in stream_query_batches(relations, sql, [since, devices]):
         arrivals |= {row["device"]: Arrival(row["measured_at"], row["received_at"]) for row in iter_row_dicts(batch)}
     return arrivals

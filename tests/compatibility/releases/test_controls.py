@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 import httpx2
 import pytest
 
+from edgewater_server.alarms.controls.target_set import TargetSet
+from edgewater_server.alarms.definition.config import AlarmConfig
+from lake.commits import open_commits
 from tests.compatibility.releases.release_commands import query, running
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.compatibility.releases.write_controls_sample import (
@@ -72,6 +76,23 @@ def test_controls_and_requests_show_as_they_did_in_the_release():
     for old, new in zip(json.loads(Path("controls.json").read_bytes()), list_controls(), strict=True):
         assert old.items() <= new.items()
     assert query(REQUESTS) == RELEASED_REQUESTS
+
+
+def test_stored_controls_keep_their_state_when_each_takes_the_name_of_another():
+    controls = AlarmConfig(Path("edgewater.toml")).controls
+    names = sorted(controls)
+    new_names = dict(zip(names, [*names[1:], names[0]], strict=True))
+    targets = TargetSet(lambda *_: None)
+    with open_commits(DATA / "lake") as lake:
+        records = [record for record in targets.load(lake.snapshot()) if record.control in controls]
+    expected = {(new_names[item.control], item.device): (item.hand, item.pause, item.is_settled) for item in records}
+
+    targets.set_controls({new: replace(controls[old], name=new) for old, new in new_names.items()}, lambda _: {}, 1e9)
+    assert len(expected) == 6
+    assert expected == {
+        key: (target.record.hand, target.record.pause, target.record.is_settled)
+        for key, target in targets.active.items()
+    }
 
 
 def test_only_the_pump_follows_the_alarm_until_a_person_releases_the_others():
