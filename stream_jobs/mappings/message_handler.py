@@ -254,14 +254,11 @@ class MappingMessageHandler:
     ) -> None:
         """Count the rows and devices of a decoded message, and report its problems."""
         counts = self.counts
-        is_availability = payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic)
-        is_direct = not (retained or is_availability)
+        is_direct = not (retained or payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic))
         activity = self._activity
         last_seen = self._last_seen
-        if is_availability:
-            self._note_availability(topic, payload, [item.device for item in items], received_us, retained=retained)
-        elif retained:
-            activity.retained_us.update((item.device, received_us) for item in items)
+        if not is_direct:
+            self._note_indirect(topic, payload, items, received_us, retained=retained)
 
         for item in items:
             is_live = is_direct
@@ -281,6 +278,15 @@ class MappingMessageHandler:
 
         if self.decoder.device_names.collisions or self.decoder.device_names.twins:
             self._report_name_collisions()
+
+    def _note_indirect(
+        self, topic: str, payload: bytes, items: Sequence[DecodedItem], received_us: int, *, retained: bool
+    ) -> None:
+        devices = [item.device for item in items]
+        if payload in AVAILABILITY_PAYLOADS or is_availability_topic(topic):
+            self._note_availability(topic, payload, devices, received_us, retained=retained)
+        else:
+            self._activity.retained_us.update(dict.fromkeys(devices, received_us))
 
     def _note_availability(
         self, topic: str, payload: bytes, devices: list[str], received_us: int, *, retained: bool
