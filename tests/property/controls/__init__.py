@@ -9,4 +9,6 @@ three uses the product's logic. `model` runs them against a server and checks fo
 4. Refused requests change nothing, and calm targets get only `repeat`.
 
 `real_server` is the whole alarm service on a lake. `memory_server` is only its loop of controls, and is much faster.
+
+This oracle follows the design's rules, and so cannot find a wrong one. The package `outcomes` has one that can.
 """

@@ -111,6 +111,7 @@ class RelayJudge:
         if all(belief.wanted not in (None, relay) for belief in beliefs):
             self._require(page.reported == relay and page.state != "confirmed", 3, "a change at the device is hidden")
             self._require(is_flagged or any(item.source != "set" for item in beliefs), 3, "an alarm is defied")
+            self._require(is_flagged or any(item.hand != "off" for item in beliefs), 3, "an Off is defied")
             self._counts["changed at the device"] += 1
         if all(belief.is_paused for belief in beliefs):
             self._require(is_flagged, 3, "a pause is hidden")

@@ -22,12 +22,13 @@ import pyarrow as pa
 
 from edgewater.errors import RetryError
 from edgewater.protocol.time_units import datetime_to_us
-from edgewater_server.alarms.controls import demands, loop, reports
-from edgewater_server.alarms.controls.live_devices import LiveDevices
+from edgewater_server.alarms.controls import demands, live_devices, loop, reports
 from edgewater_server.alarms.controls.tables import CONTROL_REQUESTS, CONTROLS, ControlRequest, build_request_rows
 from edgewater_server.alarms.controls.views import ControlView, list_controls
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.thresholds.values import Arrival, ValueSource
 from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.status.observation import StackObservation
 from stream_jobs.jobs.state_store import StateTakenError
 
 from .plant import Reading, Transport
@@ -35,6 +36,8 @@ from .scenarios import Settings
 from .server import HostClock, Service
 
 _LATE = timedelta(minutes=1)
+_NO_SERVICES = StackObservation("unused", 0.0, {}, {}, {}, {})
+"""These devices announce no availability. Those of `outcomes` do."""
 
 
 @dataclass
@@ -44,7 +47,8 @@ class _Lake:
     rows: dict[str, dict[object, dict[str, Any]]] = field(default_factory=lambda: defaultdict(dict))
     versions: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     values: dict[str, float] = field(default_factory=dict)
-    measured_at: dict[str, datetime] = field(default_factory=dict)
+    arrivals: dict[tuple[str, str], Arrival] = field(default_factory=dict)
+    devices: set[str] = field(default_factory=set)
     reports: dict[tuple[str, str], Any] = field(default_factory=dict)
     retired: frozenset[str] = frozenset()
     holding: frozenset[tuple[str, str, str, str]] = frozenset()
@@ -109,8 +113,8 @@ class _Service:
             self._loop.set_rules(_parse(self._settings), lambda device: details.get(device, {}), retired)
 
         self._track_alarms(self._settings)
-        devices = [{"device": device, "seen_at": 1.0} for device in self.lake.measured_at]
-        document: Any = {"devices": {"devices": devices}}
+        devices = [{"device": device, "seen_at": 1.0} for device in sorted(self.lake.devices)]
+        document: Any = {"devices": {"devices": devices}, "partitions": {0: {"offset": 0, "end": 0}}}
         tracker: Any = self
         self._loop.update(snapshot, document, tracker)
         self._commit(everything=is_first)
@@ -192,7 +196,8 @@ class MemoryServer:
             if reading.is_imported or (now - at > _LATE and reading.name in ("power", "setpoint")):
                 continue
             lake.values[reading.name] = reading.value
-            lake.measured_at[reading.device] = at
+            lake.arrivals[reading.device, reading.name] = Arrival(at, now)
+            lake.devices.add(reading.device)
             report = datetime_to_us(now), datetime_to_us(at), lake.versions["readings"], 0, reading.value
             lake.reports[reading.device, reading.name] = report
 
@@ -240,8 +245,8 @@ def _read_reports(reader: reports.ReportReader, lake: _Lake, table: str, positio
                 reader._note(series, reports._Reading(*lake.reports[series]))
 
 
-def _read_device_times(lake: _Lake, _stream: str, devices: list[str], _since: datetime) -> dict[str, datetime]:
-    return {device: lake.measured_at[device] for device in devices}
+def _read_arrivals(lake: _Lake, source: ValueSource, devices: list[str], _since: datetime) -> dict[str, Arrival]:
+    return {device: lake.arrivals[device, source.name] for device in devices}
 
 
 @contextmanager
@@ -249,10 +254,10 @@ def open_memory_server() -> Iterator[MemoryServer]:
     """Replace the queries that the lake in memory cannot answer."""
     with (
         patch.object(reports.ReportReader, "_read_files", _read_reports),
-        patch.object(LiveDevices, "was_heard", lambda *_: True),
-        patch.object(demands, "read_latest_device_times", _read_device_times),
+        patch.object(live_devices, "observe_services", lambda _directory: _NO_SERVICES),
+        patch.object(demands, "read_latest_arrivals", _read_arrivals),
         patch.object(demands, "list_tables", lambda *_: ["readings"]),
-        patch.object(loop, "list_seen_devices", lambda lake: (lake.measured_at, None)),
+        patch.object(loop, "list_seen_devices", lambda lake: (lake.devices, None)),
         patch.object(loop, "list_foreign_tables", lambda _lake: []),
     ):
         yield MemoryServer()

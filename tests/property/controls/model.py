@@ -59,10 +59,9 @@ class Model:
 
         # What the lake and the settings say, and which forces the service has known.
         self._readings: dict[str, Reading] = {}
-        self._heard_s: dict[str, float] = {}
         self._retired: set[str] = set()
         self._forces: set[Rule] = set()
-        self._backup: tuple[dict[str, Reading], dict[str, float], set[str]] | None = None
+        self._backup: tuple[dict[str, Reading], set[str]] | None = None
         self._is_restored = False
         self._reports = defaultdict[str, list[tuple[float, Value]]](list)
         self._taps: list[_Tap] = []
@@ -131,7 +130,6 @@ class Model:
         self._server.write_readings(readings, self._plant.now_s, self._now)
         for reading in readings:
             self._readings[reading.name] = reading
-            self._heard_s[reading.device] = reading.measured_s
             for actuator in self._settings.actuators:
                 if actuator.confirm == reading.name:
                     self._reports[actuator.name].append((reading.measured_s, self._plant.relays[actuator.name]))
@@ -227,7 +225,7 @@ class Model:
             return Demands()
         forces = [rule.value for rule in rules if rule.action == "force"]
         sets = [rule for rule in rules if rule.action == "set"]
-        fresh = [rule.value for rule in sets if self._plant.now_s - self._heard_s[rule.device] < EXPIRES_S]
+        fresh = [rule.value for rule in sets if self._plant.now_s - self._readings[rule.name].measured_s < EXPIRES_S]
         if len(fresh) < len(sets):
             self.counts["lapsed set"] += 1
         return Demands(next(iter(forces), None), next(iter(fresh), None), len(fresh) < len(sets))
@@ -426,7 +424,7 @@ class Model:
 
     def _do_backup(self) -> str:
         self._server.back_up()
-        self._backup = {**self._readings}, {**self._heard_s}, {*self._retired}
+        self._backup = {**self._readings}, {*self._retired}
         return "made"
 
     def _do_restore(self) -> str:
@@ -434,8 +432,8 @@ class Model:
             return ""
         self._lose_owner(self._rng.choice((0, 10)))
         self._server.restore()
-        readings, heard_s, retired = self._backup
-        self._readings, self._heard_s, self._retired = {**readings}, {**heard_s}, {*retired}
+        readings, retired = self._backup
+        self._readings, self._retired = {**readings}, {*retired}
         self._taps.clear()
         self._reports.clear()
         self._is_restored = True

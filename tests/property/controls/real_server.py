@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pyarrow as pa
 
 from edgewater_server.alarms.controls import tables
+from edgewater_server.alarms.controls.transport import ControlTransport
 from edgewater_server.alarms.controls.views import ControlView, list_controls
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.table import ALARMS, close_alarm
@@ -23,7 +24,7 @@ from lake.tables.staging import PositionUpdate
 from tests.property.alarms.world import open_lake
 from tests.support.fakes.ingest_status import build_ingest_status
 
-from .plant import Reading, Transport
+from .plant import Reading
 from .scenarios import Settings
 from .server import HostClock, Service
 
@@ -52,28 +53,29 @@ class RealServer:
 
     def __init__(self, folder: Path, lake: Commits) -> None:
         self.lake = lake
-        self._folder = folder
+        self.folder = folder
         self._lake_folder = folder / "lake"
-        self._file = folder / "edgewater.toml"
+        self.file = folder / "edgewater.toml"
         self._seq = 0
         self._seen_s: dict[str, float] = {}
         self._held: list[dict[str, Any]] = []
         self._pages: tuple[int | None, Mapping[str, ControlView]] = None, {}
 
-    def start(self, clock: HostClock, transport: Transport) -> Service:
+    def start(self, clock: HostClock, transport: ControlTransport, **seams: Any) -> Service:
+        """`seams` are further arguments of the service."""
+
         def read_status(_needs_devices: bool) -> Any:
             return build_ingest_status(clock.time_us() / 1e6, self._seen_s)
 
-        service = AlarmService(
-            self._file, self._folder, self.lake, clock=clock, read_status=read_status, control_transport=transport
-        )
+        seams.setdefault("read_status", read_status)
+        service = AlarmService(self.file, self.folder, self.lake, clock=clock, control_transport=transport, **seams)
         return _Service(self, service)
 
     def cut_off(self, _service: Service) -> None:
         """A stale owner shares the handle of the lake, so it sees at once that it is fenced."""
 
     def write_settings(self, settings: Settings) -> None:
-        self._file.write_text(settings.format())
+        self.file.write_text(settings.format())
 
     def write_readings(self, readings: Sequence[Reading], now_s: float, now: datetime) -> None:
         for reading in readings:
@@ -127,13 +129,13 @@ class RealServer:
     def back_up(self) -> None:
         if self._held:
             self._write_held(must_commit=True)
-        shutil.rmtree(self._folder / "backup", ignore_errors=True)
-        shutil.copytree(self._lake_folder, self._folder / "backup")
+        shutil.rmtree(self.folder / "backup", ignore_errors=True)
+        shutil.copytree(self._lake_folder, self.folder / "backup")
 
     def restore(self) -> None:
         self.lake.close()
         self._lake_folder = self._lake_folder.with_name(self._lake_folder.name + "-restored")
-        shutil.copytree(self._folder / "backup", self._lake_folder)
+        shutil.copytree(self.folder / "backup", self._lake_folder)
         self.lake = open_commits(self._lake_folder)
         tables.mark_restored(self.lake)
         self._held = []

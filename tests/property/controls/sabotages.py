@@ -67,7 +67,7 @@ SABOTAGES = {
     "nothing-is-repeated": _replace(1, _DUE, " and not target.control.repeat_s", ""),
     # Problems
     "unconfirmed-is-no-problem": _replace(18, _PROBLEM, "is_overdue or ", ""),
-    "failing-repeats-hide-a-change": _replace(124, _OTHER, "record.waiting_since_s = now_s", "pass"),
+    "failing-repeats-hide-a-change": _replace(2295, _OTHER, "record.waiting_since_s = now_s", "pass"),
     "a-pause-is-no-problem": _replace(0, _PROBLEM, "if record.pause:", "if False:"),
     "a-defied-alarm-is-no-problem": _replace(21, _PROBLEM, "record.source == Source.ALARM"),
 }

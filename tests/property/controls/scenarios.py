@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -57,9 +58,12 @@ class Settings:
             keys = {"name": rule.name, "device": rule.device, "reading": rule.name, "above": rule.limit}
             sections.append(("[[alarms]]", keys | {"ends_below": 4, rule.action: {rule.control: rule.value}}))
         return "".join(
-            header + "\n" + "".join(f"{key} = {_format_toml(value)}\n" for key, value in keys.items() if value)
-            for header, keys in sections
+            format_section(header, {key: value for key, value in keys.items() if value}) for header, keys in sections
         )
+
+
+def format_section(header: str, keys: Mapping[str, object]) -> str:
+    return header + "\n" + "".join(f"{key} = {_format_toml(value)}\n" for key, value in keys.items())
 
 
 def _list_control_keys(actuator: Actuator) -> dict[str, Any]:

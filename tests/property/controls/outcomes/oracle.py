@@ -1,0 +1,220 @@
+"""Judge one machine as its owner would. This module imports nothing of the product.
+
+A message is no excuse for what the server could have prevented. And nothing excuses a command, a start or a message
+for which there was no reason.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from enum import StrEnum
+from typing import NamedTuple
+
+from .machines import Machine, Probe, Tank
+from .stories import REPEAT_S, SET_FOR_S, Story
+
+REACTION_S = 120
+"""How long a server that can see and reach a machine may take. That includes the wait for a probe's next reading."""
+TIMER_STOP_S = 420
+"""How long a machine with a timer may run on when the server cannot see or reach it."""
+TOLD_S = 300
+_CALM_S = 180
+_NEWS_S = 720
+"""A message is about something that has happened within this time."""
+
+
+class Fault(StrEnum):
+    TOO_HIGH = "it ran on above its limit"
+    TOO_LOW = "it stood still below its limit, although nothing was broken"
+    RAN_DRY = "it ran dry"
+    RAN_TOO_LONG = "alarms ran it for longer than set_for"
+    OFF_DID_NOT_HOLD = "it ran on against Off"
+    STARTED_AGAINST_OFF = "the server started it against Off"
+    STARTED_AGAINST_BUTTON = "the server started it after a stop at its button"
+    NOBODY_WAS_TOLD = "nobody was told in time"
+    TOO_MANY_STARTS = "it was started more often than there were reasons"
+    TOO_MANY_COMMANDS = "it got commands although nothing had changed"
+    TOO_MANY_MESSAGES = "a person got a message without a new reason"
+
+
+class Circumstances(NamedTuple):
+    """The truth about the way between the server and a machine."""
+
+    is_reachable: bool
+    stores_rows: bool
+    is_disk_full: bool
+    is_state_known: bool
+    """Whether the device has reported its relay since it connected, and with a plausible time."""
+    was_reported_off: bool
+    is_power_unsteady: bool
+
+
+class MachineOracle:
+    def __init__(self, machine: Machine, story: Story, counts: Counter[str], fail: Callable[[Fault], None]) -> None:
+        self._machine = machine
+        self._story = story
+        self._counts = counts
+        self._fail = fail
+        self._now_s = 0
+        self._since_s: dict[str, int] = {}
+
+        self._is_off = False
+        self._on_until_s = -math.inf
+        self._button: bool | None = None
+        """The state that somebody has chosen at the device, for as long as the machine keeps it."""
+        self._is_stop_binding = False
+        self._is_needed = False
+        self._needed_s = self._run_s = 0
+
+        self._changed_s = self._troubled_s = self._commanded_s = -math.inf
+        self._spare_starts = 0
+        self._spare_messages = 0
+
+    # What people and the server do
+
+    def note_event(self) -> None:
+        """Any event, and the end of any fault, is a reason for a start, some commands and a message."""
+        self._changed_s = self._troubled_s = self._now_s
+        self._spare_starts += 1
+        self._spare_messages += 1
+
+    def note_request(self, value: str) -> None:
+        self._is_off = value == "off"
+        self._on_until_s = self._now_s + self._story.hand_for_s if value == "on" else -math.inf
+        self._button = None
+        self._is_stop_binding = False
+        self._needed_s = self._run_s = 0
+        self._spare_starts += 1  # The rule takes over again when a person's value has ended.
+
+    def note_button(self, circumstances: Circumstances) -> None:
+        """Call this after the relay has switched. A stop binds the server if it can have learned of it."""
+        self._button = self._machine.is_running
+        is_heard = circumstances.is_reachable and circumstances.stores_rows and circumstances.is_state_known
+        self._is_stop_binding = not self._button and is_heard and not self._story.options.has_timer
+
+    def note_command(self, *, has_started: bool) -> None:
+        """Count a command of the server, whether or not it has arrived."""
+        is_repeat = self._story.options.has_timer and self._now_s - self._commanded_s >= REPEAT_S
+        self._commanded_s = self._now_s
+        self._counts["commands"] += 1
+        if self._now_s - self._changed_s > _CALM_S and not is_repeat:
+            self._fail(Fault.TOO_MANY_COMMANDS)
+        if not has_started:
+            return
+
+        self._counts["starts"] += 1
+        self._spare_starts -= 1
+        if self._is_off:
+            self._fail(Fault.STARTED_AGAINST_OFF)
+        elif self._is_stop_binding:
+            self._fail(Fault.STARTED_AGAINST_BUTTON)
+        elif self._spare_starts < 0:
+            self._fail(Fault.TOO_MANY_STARTS)
+
+    def note_message(self) -> None:
+        self._counts["messages"] += 1
+        self._spare_messages -= 1
+        if self._spare_messages < 0 or self._now_s - self._troubled_s > _NEWS_S:
+            self._fail(Fault.TOO_MANY_MESSAGES)
+
+    # What comes of it
+
+    def check(self, now_s: int, circumstances: Circumstances, *, is_told: bool) -> None:
+        """Judge one second. `is_told` says that a person has a message about this machine, and none of its end."""
+        self._now_s = now_s
+        self._follow_need(circumstances)
+        is_broken = self._is_broken(circumstances)
+        is_defied = self._button is not None and (self._button != self._is_needed or self._is_off)
+        if is_broken or is_defied:
+            self._troubled_s = now_s
+        if not (circumstances.is_reachable and circumstances.stores_rows and circumstances.is_state_known):
+            self._changed_s = now_s
+        if self._machine.probe is not Probe.WORKS or now_s == self._on_until_s:
+            self._changed_s = now_s
+
+        needs_person = self._check_running(circumstances) | self._check_standing(is_broken=is_broken)
+        if needs_person and is_told:
+            self._counts["seconds out of limits, and told"] += 1
+        if self._has_lasted("untold", TOLD_S, holds=needs_person and not is_told and not circumstances.is_disk_full):
+            self._fail(Fault.NOBODY_WAS_TOLD)
+
+    def _follow_need(self, circumstances: Circumstances) -> None:
+        """Follow what the owner's rule asks for, by the probe's value if it has one."""
+        machine = self._machine
+        was_needed = self._is_needed
+        level = machine.level if machine.probe is not Probe.STUCK else 0.0
+        self._is_needed = level < machine.starts_below or (was_needed and level <= machine.stops_above)
+        if self._is_needed != was_needed or self._has_crossed_full():
+            self._changed_s = self._now_s
+            self._spare_starts += self._is_needed
+            self._spare_messages += self._button is not None or self._is_broken(circumstances)
+
+        if self._is_needed:
+            self._needed_s += 1
+            is_by_alarm = self._button is None and self._now_s > self._on_until_s
+            self._run_s += (
+                machine.is_running and is_by_alarm and circumstances.is_reachable and circumstances.stores_rows
+            )
+        elif machine.probe is Probe.WORKS and circumstances.stores_rows:
+            self._needed_s = self._run_s = 0
+        if self._needed_s == SET_FOR_S and self._story.has_set_for:
+            self.note_event()
+
+        # The rule's next demand is a new one, and so is one that returns with its readings.
+        has_new_demand = not self._is_needed or machine.probe is not Probe.WORKS or machine.is_dry
+        if has_new_demand or not circumstances.stores_rows or machine.is_running:
+            self._is_stop_binding = False
+        if self._button is not None and self._button != machine.is_running and circumstances.is_reachable:
+            self._button = None
+
+    def _has_crossed_full(self) -> bool:
+        return isinstance(self._machine, Tank) and abs(self._machine.level - Tank.full_above) < 0.1
+
+    def _is_broken(self, circumstances: Circumstances) -> bool:
+        works = circumstances.is_reachable and circumstances.stores_rows and circumstances.is_state_known
+        is_used_up = self._story.has_set_for and self._needed_s >= SET_FOR_S - REACTION_S
+        return not works or circumstances.is_power_unsteady or self._machine.probe is not Probe.WORKS or is_used_up
+
+    def _check_running(self, circumstances: Circumstances) -> bool:
+        """Fail if a harmful run could have been stopped. Return True if only a person can stop it."""
+        machine = self._machine
+        is_wished = self._now_s <= self._on_until_s or (self._button and not isinstance(machine, Tank))
+        harms = {
+            Fault.TOO_HIGH: machine.level > machine.high and not is_wished and machine.probe is not Probe.STUCK,
+            Fault.RAN_DRY: machine.is_dry,
+            Fault.OFF_DID_NOT_HOLD: self._is_off,
+            Fault.RAN_TOO_LONG: self._story.has_set_for and self._run_s > SET_FOR_S and not is_wished,
+        }
+        is_in_reach = circumstances.is_reachable and circumstances.stores_rows
+
+        needs_person = False
+        for fault, is_harmful in harms.items():
+            does_harm = is_harmful and machine.is_running
+            is_stoppable = is_in_reach and (not self._button or fault is Fault.RAN_DRY)
+            if self._has_lasted(fault.name, REACTION_S, holds=does_harm and is_stoppable):
+                self._fail(fault)
+            if self._story.options.has_timer:
+                if self._has_lasted(f"{fault.name} with a timer", TIMER_STOP_S, holds=does_harm):
+                    self._fail(fault)
+            elif does_harm and not is_stoppable:
+                # Nothing shows the server that a relay has closed since its last report, or what an unread row says.
+                is_hidden = not circumstances.is_reachable and circumstances.was_reported_off
+                needs_person |= not is_hidden and circumstances.stores_rows
+        return needs_person
+
+    def _check_standing(self, *, is_broken: bool) -> bool:
+        """Fail if a machine is needed and could run. Return True if it is needed and only a person can help."""
+        machine = self._machine
+        is_wished = self._is_off or self._button is False or machine.is_dry
+        is_neglected = machine.level < machine.low and not machine.is_running and not is_wished
+        if self._has_lasted("too low", REACTION_S, holds=is_neglected and not is_broken):
+            self._fail(Fault.TOO_LOW)
+        return is_neglected and is_broken
+
+    def _has_lasted(self, name: str, limit_s: int, *, holds: bool) -> bool:
+        if not holds:
+            self._since_s.pop(name, None)
+            return False
+        return self._now_s - self._since_s.setdefault(name, self._now_s) >= limit_s

@@ -1,0 +1,45 @@
+"""Run the written stories in CI and many drawn ones in `make test-all`, and check that the oracle can fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.property.controls.outcomes.sabotages import SABOTAGES
+from tests.property.controls.outcomes.simulation import run_story
+from tests.property.controls.outcomes.stories import STORIES, Story, draw_story
+from tests.simulation.lake_transaction.sabotages import edited
+
+_EXCESSES = ("always-resend", "always-notify")
+
+
+def check_story(story: Story) -> None:
+    result = run_story(story)
+    assert not result.faults, "\n".join(result.history)
+    assert result.counts["commands"]
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_the_owner_finds_no_fault_in_a_written_story(name: str) -> None:
+    check_story(STORIES[name])
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 200))]
+)
+def test_the_owner_finds_no_fault_in_a_drawn_story(seed: int) -> None:
+    check_story(draw_story(seed))
+
+
+@pytest.mark.parametrize(
+    "name", [name if name in _EXCESSES else pytest.param(name, marks=pytest.mark.extended) for name in SABOTAGES]
+)
+def test_a_sabotage_is_noticed(name: str) -> None:
+    sabotage = SABOTAGES[name]
+    with edited(sabotage.edits):
+        assert sabotage.fault in run_story(STORIES[sabotage.story]).faults
+
+
+@pytest.mark.parametrize("name", SABOTAGES)
+def test_a_sabotage_matches_the_source(name: str) -> None:
+    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
+        pass
