@@ -18,6 +18,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from edge_agent.attempt_counter import AttemptCounter
 from edge_agent.install import launch
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
@@ -31,7 +32,6 @@ GRACE_S = 120.0
 RECOVERED_S = 3600.0
 RESTARTS_PER_AGENT = 2
 _RESTARTS_FILE = "stuck-restarts"
-_DOUBLINGS_MAX = 10
 
 log = logging.getLogger("edgewater.agent")
 
@@ -46,7 +46,7 @@ class ConnectionWatchdog:
         self._run_dir = run_dir
         self._probe = probe
         self._send_interval_s = send_interval_s
-        self._restarts = _read_restarts(run_dir / _RESTARTS_FILE)
+        self._restarts = AttemptCounter(run_dir / _RESTARTS_FILE, first_wait_s=FIRST_WAIT_S, wait_max_s=WAIT_MAX_S)
 
         self._is_connected = False
         self._changed_at_s = now_s
@@ -58,15 +58,15 @@ class ConnectionWatchdog:
 
     @property
     def _wait_s(self) -> float:
-        backoff_s = min(FIRST_WAIT_S * 2.0 ** min(self._restarts, _DOUBLINGS_MAX), WAIT_MAX_S)
-        return max(backoff_s, 2 * self._send_interval_s)
+        return max(self._restarts.wait_s, 2 * self._send_interval_s)
 
     @property
     def problem(self) -> str:
         """A sentence for the health report, until the agent has recovered."""
-        if not self._restarts:
+        restarts = self._restarts.count
+        if not restarts:
             return ""
-        return f"the agent had stopped connecting, and was restarted {count_of(self._restarts, 'time')}; see its log"
+        return f"the agent had stopped connecting, and was restarted {count_of(restarts, 'time')}; see its log"
 
     def poll(self, is_connected: bool, now_s: float) -> None:
         """Advance to `now_s`, and set `is_stuck` if the agent must exit."""
@@ -78,8 +78,8 @@ class ConnectionWatchdog:
             self._has_probe_passed = False
 
         if is_connected:
-            if self._restarts and now_s - self._changed_at_s >= RECOVERED_S:
-                self._save_restarts(0)
+            if self._restarts.count and now_s - self._changed_at_s >= RECOVERED_S:
+                self._restarts.save(0)
         elif self._probe_results:
             self._judge_probe(self._probe_results[0], now_s)
         elif self._probe_results is None and now_s >= self._probe_at_s and not self.is_stuck:
@@ -107,25 +107,8 @@ class ConnectionWatchdog:
 
     def record_restart(self, now_s: float) -> None:
         """Count the restart. Call this after the agent has stopped, which frees the files that it had open."""
-        self._save_restarts(self._restarts + 1)
+        self._restarts.save(self._restarts.count + 1)
         try:
-            launch.request_fallback(self._run_dir, max(0, self._restarts - RESTARTS_PER_AGENT), now_s)
+            launch.request_fallback(self._run_dir, max(0, self._restarts.count - RESTARTS_PER_AGENT), now_s)
         except OSError as error:
             log.warning("the launcher cannot be told of the restart: %s", error)
-
-    def _save_restarts(self, count: int) -> None:
-        self._restarts = count
-        try:
-            (self._run_dir / _RESTARTS_FILE).write_text(str(count), "ascii")
-        except OSError as error:
-            log.warning("the number of restarts cannot be saved: %s", error)
-
-
-def _read_restarts(path: Path) -> int:
-    try:
-        return max(0, int(path.read_text("ascii")))
-    except FileNotFoundError:
-        return 0
-    except (OSError, ValueError) as error:
-        log.warning("%s cannot be read (%s); ignoring it", path, error)
-        return 0
