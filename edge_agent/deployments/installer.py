@@ -91,6 +91,10 @@ class ReleaseInstaller:
         """Return True if the release is installed and nothing of it must be downloaded again."""
         return release in self.installed and release not in self._with_damaged_blobs
 
+    def is_missing(self, release: Blob) -> bool:
+        """Return True if the release cannot run without a download."""
+        return release not in self.installed and release not in self._unverified
+
     def check_failure(self, release: Blob, status: DeploymentStatus | None) -> bool:
         """Have a release verified if `status` shows a new failure. Return True while its verification is pending."""
         error = _describe_failure(status)

@@ -30,7 +30,8 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
 from .installer import ReleaseInstaller
-from .state import Deployment, Revision, read_state, write_state
+from .state import Deployment, Revision
+from .state_files import load_state, write_state
 from .worker import Worker
 
 __all__ = ["Assignment", "Reconciler", "Supervisor", "clip_text"]
@@ -70,7 +71,7 @@ class Reconciler:
         self, folder: Path, supervisor: Supervisor, installer: ReleaseInstaller, worker: Worker, clock: Clock
     ) -> None:
         """Read the stored state and deploy its current revisions. Raise StopError if it cannot be read."""
-        self.state = read_state(folder)
+        self.state, self.state_fallback = load_state(folder)
         self._folder = folder
         self._supervisor = supervisor
         self._installer = installer
@@ -80,6 +81,7 @@ class Reconciler:
         self._save_error = self._limit_error = ""
         self._save_at_s = 0.0
         self._saved_releases = self.state.releases
+        self._saved_revisions = self.state.startable_revisions
         self._failures: dict[str, int] = {}
         self._retry_at_s: dict[str, float] = {}
         self._deployed: dict[str, Revision] = {}
@@ -103,6 +105,19 @@ class Reconciler:
     def is_saving(self) -> bool:
         """True while a change waits for a disk that has not failed."""
         return self._is_unsaved and not self._save_error
+
+    @property
+    def has_unsaved_withdrawal(self) -> bool:
+        """True if a restart could run a revision that has been removed, replaced or rolled back."""
+        return not self._saved_revisions <= self.state.startable_revisions
+
+    def list_lost_deployments(self) -> list[str]:
+        """Return the deployments whose current revision cannot run until its damaged files are downloaded again."""
+        return [
+            name
+            for name, deployment in self.state.deployments.items()
+            if deployment.current is not None and self._installer.is_missing(deployment.current.release)
+        ]
 
     @property
     def _is_unsaved(self) -> bool:
@@ -227,9 +242,11 @@ class Reconciler:
 
     def _save(self) -> None:
         releases = self.state.releases
+        revisions = self.state.startable_revisions
 
         def on_result(_: None) -> None:
             self._saved_releases = releases
+            self._saved_revisions = revisions
             self._save_error = ""
 
         def on_error(error: EdgewaterError) -> None:
@@ -243,6 +260,7 @@ class Reconciler:
         self._changed = False
         # A write that fails may have replaced the file all the same.
         self._saved_releases = self._saved_releases | releases
+        self._saved_revisions = self._saved_revisions | revisions
         data = msgspec.json.encode(self.state)
         self._worker.start(functools.partial(write_state, self._folder, data), on_result, on_error)
 

@@ -62,6 +62,8 @@ REPORT_GAP_S = 1.0
 PROGRESS_INTERVAL_S = 10.0
 REPEAT_MIN_S = 5.0
 """Until a receipt arrives, reports start this far apart. A controller that starts with the broker may miss some."""
+FALLBACK_REPORTED_S = 3600.0
+"""Damage that was found at the start is reported for this long after the first connection."""
 _STEP_S = 0.25
 _SETTLED_STEP_S = 5.0
 
@@ -104,6 +106,7 @@ class DeploymentService:
         self._controller_answered = False
         """Whether this process has accepted a desired state."""
         self._refusal = ""
+        self._first_connected_s = math.inf
         self._send_interval_s = settings.send_interval_s
         self._idle_interval_s = settings.send_interval_s or protocol.REPORT_INTERVAL_S
         self._stored_certificate_id: bytes | None = None
@@ -168,6 +171,8 @@ class DeploymentService:
         """Do what is due. This does not block."""
         now_s = self._clock.monotonic_s()
         self.link.poll(now_s)
+        if self.link.connected:
+            self._first_connected_s = min(self._first_connected_s, now_s)
         has_news = self._verifier.finish() | self._reconciler.finish_jobs()
         if self._upgrader is not None:
             has_news |= self._upgrader.worker.finish()
@@ -309,6 +314,20 @@ class DeploymentService:
     def has_trial(self) -> bool:
         """Whether a revision is on trial."""
         return any(item.state == protocol.TRIAL for item in self._deployments)
+
+    @property
+    def can_restart(self) -> bool:
+        """False if a restart would count against a trial, or undo a removal or rollback that is not saved."""
+        return not (self.has_trial or self._reconciler.has_unsaved_withdrawal)
+
+    @property
+    def fallback(self) -> str:
+        """What the device does about damaged files of deployments, or ""."""
+        if lost := self._reconciler.list_lost_deployments():
+            return f"damaged deployments wait for a download: {', '.join(lost)}; check the disk"
+
+        is_recent = self._clock.monotonic_s() < self._first_connected_s + FALLBACK_REPORTED_S
+        return self._reconciler.state_fallback if is_recent or not self._reconciler.state.id else ""
 
     @property
     def problem(self) -> str:

@@ -1,33 +1,20 @@
-"""The record of a device's deployments, and the file `state.json` that holds it.
-
-Guarantees: the file is replaced atomically and durably. It contains secrets, so only its owner can read it.
-"""
+"""The record of a device's deployments, which `state_files.py` stores."""
 
 from __future__ import annotations
 
-import logging
-from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from edgewater.errors import StopError
-from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.deployments import Counters, TrialOptions
 from edgewater.protocol.releases import Blob, DeploymentName
-from edgewater.system.files.atomic_files import Sync, open_replacement
-from edgewater.system.files.durable_folders import make_folder
 
 from .baseline import Baseline
 from .trial import Trial
 
-__all__ = ["STATE_FILE", "Deployment", "DeviceState", "Revision", "read_state", "write_state"]
+__all__ = ["STATE_FORMAT", "Deployment", "DeviceState", "Revision"]
 
-STATE_FILE = "state.json"
 STATE_FORMAT = 1
-
-log = logging.getLogger("edgewater.deployments")
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -150,36 +137,14 @@ class DeviceState(msgspec.Struct):
         """The releases that must stay on disk."""
         return {release for deployment in self.deployments.values() for release in deployment.releases}
 
-
-class _Format(msgspec.Struct):
-    format: int
-
-
-def read_state(folder: Path) -> DeviceState:
-    """Read the state. A missing or damaged file gives an empty state, which the controller fills again.
-
-    Raise StopError if the file cannot be read or has a newer format.
-    """
-    path = folder / STATE_FILE
-    try:
-        data = path.read_bytes()
-        found = msgspec.json.decode(data, type=prepare_type(_Format)).format
-        if found > STATE_FORMAT:
-            raise StopError(f"{path} has format {found}, this program knows {STATE_FORMAT}; upgrade the agent")
-        return msgspec.json.decode(data, type=prepare_type(DeviceState))
-    except FileNotFoundError:
-        return DeviceState()
-    except OSError as error:
-        raise StopError(f"cannot read {path}: {error.strerror}; check its owner and the disk") from None
-    except DECODE_ERRORS as error:
-        log.error("%s is damaged (%s); deployments start again when the controller is reached", path, error)
-        return DeviceState()
-
-
-def write_state(folder: Path, data: bytes) -> None:
-    """Replace the file with a DeviceState in JSON. Raise OSError on failure."""
-    make_folder(folder)
-    folder.chmod(0o700)
-    temporary = folder / f"{STATE_FILE}.new"
-    with open_replacement(folder / STATE_FILE, Sync.FILE_AND_FOLDER, mode=0o600, temporary=temporary) as file:
-        file.write(data)
+    @property
+    def startable_revisions(self) -> set[tuple[str, bytes]]:
+        """The deployment's name and the content of each revision that a start with this state may run."""
+        startable = set()
+        for name, deployment in self.deployments.items():
+            if deployment.current is not None:
+                startable.add((name, _encode_content(deployment.current)))
+            is_rolled_back = deployment.current is not None and deployment.verdict
+            if deployment.candidate is not None and not is_rolled_back:
+                startable.add((name, _encode_content(deployment.candidate)))
+        return startable

@@ -141,7 +141,7 @@ def delete_spool(spool: Path) -> None:
 
 def _find_deployments(spool: Path) -> list[Path]:
     # Deployments include secrets. A folder of that name without their record is the user's own.
-    return [path.parent for path in spool.glob("deployments/state.json")]
+    return list({path.parent for path in spool.glob("deployments/state.json*")})
 
 
 def delete_deployments(layout: InstallLayout, spool: Path, *, may_stop: bool) -> None:

@@ -10,7 +10,7 @@ import tempfile
 import zlib
 from pathlib import Path
 
-from edge_agent.deployments.state import STATE_FILE, read_state
+from edge_agent.deployments.state_files import STATE_FILE, load_state
 from edge_agent.deployments.wheels import measure_wheels, unpack_wheels
 from edge_agent.functions.ipc_messages import FrameReader, decode_from_function
 from edgewater import limits
@@ -126,7 +126,7 @@ def stored_state(data: bytes) -> object:
     """Read a device's state.json."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, STATE_FILE).write_bytes(data)
-        return read_state(Path(folder))
+        return load_state(Path(folder)).state
 
 
 _DEPLOYMENT_DECODERS = (

@@ -118,7 +118,7 @@ def test_one_complete_revision_runs_after_a_power_cut(disks: Path, seed: int, ev
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("function", ["_sync_tree", "write_state"])
+@pytest.mark.parametrize("function", ["_sync_tree", "_replace_file"])
 def test_power_cuts_find_a_missing_sync(disks: Path, seed: int, function: str) -> None:
     with pytest.raises(AssertionError, match="power lost before"):
         cut_power(disks, seed, 1, lambda call: call.site.endswith(function))

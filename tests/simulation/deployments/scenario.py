@@ -187,7 +187,7 @@ class Scenario:
 
     def damage(self) -> None:
         device = self.choose_device()
-        pattern = self.generator.choice(["state.json", "releases/*/boiler.py", "blobs/*"])
+        pattern = self.generator.choice(["state.json*", "releases/*/boiler.py", "blobs/*"])
         self.events[-1] += f" {pattern}"
         for path in (device.folder / "deployments").glob(pattern):
             path.write_text("syntax error")

@@ -12,6 +12,7 @@ import pytest
 
 from edge_agent.deployments.reconciler import Assignment
 from edge_agent.deployments.state import Revision
+from edge_agent.deployments.state_files import COPY_FILE, STATE_FILE
 from edgewater.errors import StopError
 from edgewater.protocol.deployments import DEPLOYMENTS_MAX
 from edgewater.protocol.releases import Blob, Platform
@@ -157,7 +158,7 @@ def test_empty_state_removes_nothing_and_a_removal_waits_for_the_processes(
     assert (device.code, device.reconciler.describe(), path.exists()) == (None, (), True)
     device.supervisor.is_switching = False
     device.run()
-    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["state.json"]
+    assert {path.name for path in tmp_path.rglob("*") if path.is_file()} == {STATE_FILE, COPY_FILE}
 
 
 @pytest.mark.parametrize(
@@ -266,7 +267,7 @@ def test_files_of_the_last_deployment_are_deleted_after_a_restart(
     device.step()
     assert any((tmp_path / "releases").iterdir())
     DeployedDevice(tmp_path, files).run()
-    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["state.json"]
+    assert {path.name for path in tmp_path.rglob("*") if path.is_file()} == {STATE_FILE, COPY_FILE}
 
 
 def test_deleted_release_is_installed_again(device: DeployedDevice, files: ReleaseServer, tmp_path: Path) -> None:
@@ -280,7 +281,8 @@ def test_deleted_release_is_installed_again(device: DeployedDevice, files: Relea
 def test_damaged_state_keeps_the_releases_and_a_newer_format_stops_the_agent(
     device: DeployedDevice, files: ReleaseServer, tmp_path: Path
 ) -> None:
-    (tmp_path / "state.json").write_bytes(b'{"format": 1, "deployments": {"boiler": {}}}')
+    for name in (STATE_FILE, COPY_FILE):
+        (tmp_path / name).write_bytes(b'{"format": 1, "deployments": {"boiler": {}}}')
     device = DeployedDevice(tmp_path, ReleaseServer())
     device.run()
     assert (device.reconciler.state.id, device.code) == ("", None)
