@@ -49,6 +49,7 @@ class StatusReporter:
         deployments: DeploymentService | None,
         single_run: ProblemSource | None,
         watchdog: ProblemSource | None,
+        disk: ProblemSource | None = None,
     ) -> None:
         self._settings = settings
         self._device = device
@@ -59,6 +60,7 @@ class StatusReporter:
         self._deployments = deployments
         self._single_run = single_run
         self._watchdog = watchdog
+        self._disk = disk
 
         self._file = StatusFile(settings.run_dir or None, f"agent-{device}")
         self._stuck_functions: set[str] = set()
@@ -67,7 +69,6 @@ class StatusReporter:
     def write(self, state: str) -> None:
         """Write the status file, and pass the current problems on to the next health report."""
         sources: list[ProblemSource | None] = [
-            self._identity,
             self._deployments,
             self._single_run,
             self._supervisor,
@@ -75,6 +76,7 @@ class StatusReporter:
         ]
         problems = [source.problem for source in sources if source is not None]
         dead_threads = [notice["text"] for notice in self._file.threads.list_notices()]
+        self._sender.health_reporter.fallbacks = self._list_fallbacks()
         self._sender.health_reporter.other_problem = join_problems((*problems, *dead_threads))
 
         self._report_stuck_calls()
@@ -101,8 +103,19 @@ class StatusReporter:
         sender = self._sender.status
         bridge_state = "a bridge answers" if sender.session_answered else "no bridge has answered yet"
         text = f"connected to {sender.connected_url}, {bridge_state}" if sender.connected_url else "not connected"
-        problem = sender.last_error or self._supervisor.problem or self._sender.health_reporter.stuck_call
+        problems = (*self._list_fallbacks(), sender.last_error, self._supervisor.problem)
+        problem = next(filter(None, problems), self._sender.health_reporter.stuck_call)
         notifier.notify_status(f"{self._device}: {text}" + (f"; {problem}" if problem else ""), now_s)
+
+    def _list_fallbacks(self) -> tuple[str, ...]:
+        """Return the problems of the agent's disk and files, which it runs in spite of, worst first."""
+        fallbacks = (
+            "" if self._disk is None else self._disk.problem,
+            *self._sender.status.problems.fallbacks,
+            "" if self._identity is None else self._identity.problem,
+            "" if self._deployments is None else self._deployments.fallback,
+        )
+        return tuple(filter(None, fallbacks))
 
     def _report_stuck_calls(self) -> None:
         functions = self._supervisor.functions
@@ -152,6 +165,7 @@ class StatusReporter:
             reconnects=sender.reconnects,
             hellos=sender.hellos,
             last_error=sender.last_error,
+            fallbacks=self._list_fallbacks(),
             stalled=self._sender.delivery.stalled,
             function_rows_lost=self._supervisor.losses.rows,
             function_messages_lost=self._supervisor.losses.messages,

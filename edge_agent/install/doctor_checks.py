@@ -95,6 +95,8 @@ class DeviceEvidence:
     running: bool = False
     running_answered: bool = False
     running_problem: str = ""
+    fallbacks: tuple[str, ...] = ()
+    """The problems of its disk and files that the agent runs in spite of, worst first."""
     service_state: str = ""
     """The unit's systemd state, or "" if systemd is not running."""
     restarts: int = 0
@@ -134,6 +136,8 @@ def evaluate_device(evidence: DeviceEvidence) -> Iterator[Finding]:
         yield _check_certificate(evidence)
     yield from check_functions(evidence.functions, evidence.journal)
     yield evidence.timer or _check_agent(evidence)
+    for fallback in evidence.fallbacks:
+        yield Finding("fallback", "warn", fallback, f"{evidence.journal} -n 50")
     yield _check_bridge(evidence)
     yield _check_spool(evidence)
     if evidence.deployments is not None:
@@ -258,7 +262,7 @@ def _check_agent(evidence: DeviceEvidence) -> Finding:
         state = evidence.service_state or "no process has the spool open"
         start = f"{evidence.systemctl} restart {evidence.unit}; {journal}"
         return Finding("agent", "fail", f"not running ({state}){trial}", start)
-    if evidence.running_problem:
+    if evidence.running_problem and evidence.running_problem not in evidence.fallbacks:
         return Finding("agent", "warn", f"running, but reports: {evidence.running_problem}{trial}", journal)
     restarts = f", restarted {count_of(evidence.restarts, 'time')}" if evidence.restarts else ""
     return Finding("agent", "ok", f"running{restarts}{trial}")

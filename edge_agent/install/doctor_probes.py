@@ -106,6 +106,7 @@ def collect_device_evidence(layout: InstallLayout) -> DeviceEvidence:
         running=running,
         running_answered=running and status.bridge_answered is True,
         running_problem=status.last_error if running else "",
+        fallbacks=tuple(status.fallbacks) if running or layout.runs_once else (),
         service_state=state,
         restarts=restarts,
         trial=_describe_upgrade(trial, status),

@@ -9,7 +9,8 @@ Guarantees: a connected agent sends a batch or a report at least every REPORT_IN
 its send interval. Bridges of every release rely on that to tell whether it is silent.
 
 Limits: a changed problem is reported at once. With a send interval, that happens at most EARLY_REPORTS_MAX times in an
-interval, so that a problem that comes and goes cannot use up a data plan.
+interval, so that a problem that comes and goes cannot use up a data plan. Damage that was found at the start is a
+problem until it has been reported for DAMAGE_REPORTED_S. Time without a connection does not count.
 """
 
 from __future__ import annotations
@@ -20,12 +21,13 @@ from pathlib import Path
 
 from edge_agent.spool.spool import Spool
 from edgewater.protocol import health_reports, topics
+from edgewater.protocol.fixed_phrases import format_exit_problem
 from edgewater.system.clock import Clock
 
 from .broker_failover import BrokerFailover
 from .problems import ProblemTracker
 
-__all__ = ["REPORT_INTERVAL_S", "HealthReporter"]
+__all__ = ["REPORT_INTERVAL_S", "HealthReporter", "find_agent_version"]
 
 REPORT_INTERVAL_S = 10.0
 _UNCHANGED_INTERVAL_S = 60.0
@@ -36,9 +38,10 @@ _UNCHANGED_REPORTS = 2
 _INTERVAL_MIN_S = 1.0
 """The minimum time between two reports, however often the problem changes."""
 EARLY_REPORTS_MAX = 4
+DAMAGE_REPORTED_S = 86_400.0
 
 
-def _find_agent_version() -> str:
+def find_agent_version() -> str:
     """Return the installed version, or an empty string. `importlib.metadata` would cost the agent too much memory."""
     for folder in sys.path:
         for path in Path(folder).glob("edgewater-*.dist-info"):
@@ -59,8 +62,9 @@ class HealthReporter:
         self._interval_s = send_interval_s or REPORT_INTERVAL_S
         self._early_reports_max = EARLY_REPORTS_MAX if send_interval_s else math.inf
         self._early_report_times_s: list[float] = []
-        self._version = _find_agent_version()
+        self._version = find_agent_version()
         self._reconnects = 0
+        self._damage_reported_s = 0.0
 
         self._may_skip = not send_interval_s
         self._last_summary: object = None
@@ -72,6 +76,10 @@ class HealthReporter:
         """Whether the agent is started again within the interval, so that it must be missed if it stays away."""
         self.next_report_s = float("inf")
         """When the next report is due, unless it can be skipped. The first one is sent on connecting."""
+        self.fallbacks: tuple[str, ...] = ()
+        """What the agent does instead of using a bad disk or a damaged file, worst first. The main thread sets it."""
+        self.exit_reason = ""
+        """The error that ends the agent, if any. The main thread sets it."""
         self.other_problem = ""
         """The current problems with the certificate and the functions. The main thread sets it."""
         self.stuck_call = ""
@@ -93,17 +101,20 @@ class HealthReporter:
         self._batch_sent_s = self._clock.monotonic_s()
 
     def send_final_report(self, failover: BrokerFailover, now_s: float) -> None:
-        """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool."""
+        """Report a clean shutdown, so that the device is not considered offline. Its backlog is safe in the spool.
+
+        After an error, report that instead, because the device must be missed.
+        """
         self.next_report_s = now_s
         self._may_skip = False
-        self.send_if_due(failover, now_s, ended=not self.will_wake_again)
+        self.send_if_due(failover, now_s, ended=not (self.will_wake_again or self.exit_reason))
 
     def send_if_due(self, failover: BrokerFailover, now_s: float, *, ended: bool = False) -> None:
         """Send a report if the interval has passed or the problem has changed."""
         if not failover.usable:
             return
 
-        problem = health_reports.join_problems((self._problems.latest, self.other_problem))
+        problem = self._describe_problems()
         stuck_call = "" if ended else self.stuck_call
         state = (problem, bool(stuck_call))  # The text of a stuck call changes every second.
 
@@ -144,6 +155,16 @@ class HealthReporter:
             load_warning="" if ended else self.load_warning,
         )
         failover.publish(self._topic, health_reports.encode_report(report))
+
+        if "damage" in self._problems:
+            self._damage_reported_s += self._interval_s
+            if self._damage_reported_s > DAMAGE_REPORTED_S:
+                self._problems.clear("damage")
+
+    def _describe_problems(self) -> str:
+        if self.exit_reason:
+            return format_exit_problem(self.exit_reason)
+        return health_reports.join_problems((*self.fallbacks, self._problems.latest, self.other_problem))
 
     def _summarize(self, now_s: float) -> object:
         """Return the values whose change is worth a report: a clock step is, but the size of a single batch is not."""

@@ -22,6 +22,7 @@ __all__ = [
     "describe_assumed_zone",
     "describe_line",
     "find_line_precision",
+    "format_exit_problem",
     "format_function_problem",
     "format_mapping_prefix",
     "format_name_taken",
@@ -38,6 +39,7 @@ __all__ = [
     "get_failing_function",
     "get_stuck_function",
     "is_assumed_zone_note",
+    "is_exit_problem",
     "is_name_taken",
     "is_no_call_rule",
     "is_pause",
@@ -70,6 +72,7 @@ PROBLEM_SEPARATOR = " | "
 _ZONE_OPTION = "(--timezone)"
 _PAUSED = "paused"
 _UNDONE = "undone"
+_EXITS = "the agent exits: "
 
 
 def format_pause(reason: str) -> str:
@@ -145,6 +148,15 @@ def is_assumed_zone_note(note: str, zone: str) -> bool:
 
 
 # The texts of a device's health report
+
+
+def format_exit_problem(reason: str) -> str:
+    """Return the problem of an agent that cannot go on. A field would make every other report longer."""
+    return f"{_EXITS}{reason}"
+
+
+def is_exit_problem(problem: str) -> bool:
+    return problem.startswith(_EXITS)
 
 
 def format_function_problem(function: str, error: str) -> str:

@@ -7,6 +7,9 @@ depends on a report, so reports may be lost, duplicated or delayed.
 All problems share one text (see `join_problems()`), so servers of every release show them, and a report is no larger
 for a device with many failing functions.
 
+An agent that must exit sends an exit report, whose problem is the reason (see `is_exit_problem()`). It has the usual
+interval and does not set `ended`, so that the device also falls silent for servers that do not know such reports.
+
 Limits: a report has at most MESSAGE_BYTES_MAX, and each of its texts at most PROBLEM_CHARACTERS_MAX characters.
 """
 
@@ -43,6 +46,7 @@ PROBLEM_CHARACTERS_MAX = 300
 INTERVAL_MAX_S = 7 * 86_400
 
 _FIRST_PROBLEM_CHARACTERS_MIN = 80
+_AGENT_PROBLEM_CHARACTERS_MIN = 55
 
 
 class HealthReport(msgspec.Struct, array_like=True, frozen=True):
@@ -73,11 +77,24 @@ class HealthReport(msgspec.Struct, array_like=True, frozen=True):
 
 
 def join_problems(problems: Iterable[str]) -> str:
-    """Return one text with the problems of the agent itself, and then each "function NAME: ERROR"."""
+    """Return one text with the problems of the agent itself, and then each "function NAME: ERROR".
+
+    Pass the worst problem first, because it keeps the most room beside failing functions.
+    """
     distinct = dict.fromkeys(part for problem in problems for part in split_problems(problem))
-    of_agent = "; ".join(problem for problem in distinct if not get_failing_function(problem))
+    of_agent = _join_agent_problems([problem for problem in distinct if not get_failing_function(problem)])
     of_functions = [problem for problem in distinct if get_failing_function(problem)]
     return PROBLEM_SEPARATOR.join(filter(None, (of_agent, *of_functions)))
+
+
+def _join_agent_problems(problems: list[str]) -> str:
+    """Shorten the longest problems until all fit into a report, so that a long one hides no other."""
+    text = "; ".join(problems)
+    width = PROBLEM_CHARACTERS_MAX
+    while len(problems) > 1 and len(text) > PROBLEM_CHARACTERS_MAX and width > _AGENT_PROBLEM_CHARACTERS_MIN:
+        width -= 5
+        text = "; ".join(_shorten_problem(problem, width) for problem in problems)
+    return text
 
 
 def _shorten_problems(text: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator, Sequence
 from typing import Any, NotRequired, TypedDict
 
@@ -55,7 +56,10 @@ class DeploymentsEntry(TypedDict):
 
 
 class AgentStatus(Status):
-    """Counters start with the process, except for the spool's contents. `connected` is the broker's URL, or ""."""
+    """Counters start with the process, except for the spool's contents. `connected` is the broker's URL, or "".
+
+    `fallbacks` are the problems of the agent's disk, spool, certificate and deployments' state, worst first.
+    """
 
     kind = "agent"
 
@@ -83,6 +87,7 @@ class AgentStatus(Status):
     reconnects: Count = 0
     hellos: Count = 0
     last_error: str = ""
+    fallbacks: Sequence[str] = ()
     function_rows_lost: Count = 0
     function_messages_lost: Count = 0
     functions: Sequence[FunctionEntry] = ()
@@ -98,6 +103,11 @@ class AgentStatus(Status):
 
     def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)
+
+        for text in self.fallbacks:
+            if text not in self.alarms:  # A certificate's problem is listed as an alert.
+                checksum = zlib.crc32(text.encode(errors="replace"))
+                yield Condition(part, part, f"reports that {text}", cause=f"fallback-{checksum:08x}", at_once=True)
 
         for function in self.functions:
             if not function["last_error"]:
