@@ -15,7 +15,7 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.mqtt_url import MqttAddress, parse_mqtt_endpoints, parse_mqtt_url
-from edgewater.protocol.topics import ack_topic
+from edgewater.protocol.topics import ack_topic, report_topic
 from edgewater.system.network.mqtt_probe_session import ProbeSession
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.http_proxy import open_connection, parse_proxy
@@ -25,7 +25,7 @@ from edgewater.tls.sockets import start_tls
 
 from .settings import AgentSettings
 
-__all__ = ["could_connect_after_restart"]
+__all__ = ["could_connect_after_restart", "is_accepted"]
 
 TIMEOUT_S = 15.0
 
@@ -42,14 +42,18 @@ def could_connect_after_restart(settings: AgentSettings, device: str) -> bool:
     for endpoint in parse_mqtt_endpoints(settings.mqtt, "mqtt"):
         address = parse_mqtt_url(endpoint.url)
         try:
-            if _is_accepted(address, settings, device):
+            if is_accepted(address, settings, device):
                 return True
         except (OSError, ValueError, EdgewaterError) as error:
             log.info("a restart would not help, because a new connection to %s fails too: %s", address, error)
     return False
 
 
-def _is_accepted(address: MqttAddress, settings: AgentSettings, device: str) -> bool:
+def is_accepted(address: MqttAddress, settings: AgentSettings, device: str, report: bytes = b"") -> bool:
+    """Return True if this broker lets the device log in and subscribe. Publish the health `report`, if there is one.
+
+    Raise OSError, ValueError or EdgewaterError if there is no connection.
+    """
     with contextlib.ExitStack() as stack:
         connection = open_connection(address.host, address.port, parse_proxy(settings.proxy), TIMEOUT_S)
         stack.enter_context(connection)
@@ -63,4 +67,9 @@ def _is_accepted(address: MqttAddress, settings: AgentSettings, device: str) -> 
         session = ProbeSession(connection, settings.mqtt_version, TIMEOUT_S)
         stack.callback(session.disconnect)
         code = session.log_in(f"edgewater-{device}-{secrets.token_hex(4)}", address.user, address.password)
-        return code == 0 and session.subscribe(ack_topic(device))
+        if code != 0:
+            return False
+
+        if report:
+            session.publish(report_topic(device), report)  # The answer to the subscription shows that it was read.
+        return session.subscribe(ack_topic(device))
