@@ -19,6 +19,7 @@ These pragmas are set:
 
 Guarantees: a file from a newer version, another device or another program is rejected, and its tables are not changed.
 The device is checked last, so another device's file has already had the pragmas set, including the journal mode.
+`spool/errors.py` lists the other reasons why a spool does not open.
 
 Limits: one process per folder (flock). The page cache takes CACHE_KIB. The write-ahead log is checkpointed at about
 4 MB. A large transaction or a slow reader can make it grow further, and it is cut back to WAL_BYTES when it is reused.
@@ -29,16 +30,35 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from edge_agent.spool.wal_recovery import find_last_commit_frame
-from edgewater.errors import EdgewaterError, RetryError, StopError, quote_value
+from edge_agent.spool.errors import (
+    REPAIR_ADVICE,
+    SpoolDamagedError,
+    SpoolDiskError,
+    SpoolLockedError,
+    classify_folder_error,
+    classify_open_error,
+    classify_transient_error,
+    is_sign_of_damage,
+)
+from edge_agent.spool.wal_recovery import WalEvidence, inspect_wal
+from edgewater.errors import EdgewaterError, StopError, quote_value
+from edgewater.protocol.names import EPOCH_MAX, epoch_created_s
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.files.file_locks import try_lock
-from edgewater.text.plurals import count_of
 
-__all__ = ["FILE_NAME", "SpoolFile", "has_rollback_journal", "has_tables", "read_ledger", "spool_path"]
+__all__ = [
+    "FILE_NAME",
+    "SpoolFile",
+    "find_last_use_s",
+    "has_rollback_journal",
+    "has_tables",
+    "lock_used_folder",
+    "read_ledger",
+    "spool_path",
+]
 
 FILE_NAME = "spool.sqlite"
 LOCK_NAME = "spool.lock"
@@ -49,13 +69,8 @@ CACHE_KIB = 1024
 PAGE_BYTES = 1024
 _CHECKPOINT_BYTES = 4_096_000
 _MAGIC = b"SQLite format 3\0"
-_TRANSIENT_ERROR_ADVICE = {
-    sqlite3.SQLITE_FULL: "free space on its disk",
-    sqlite3.SQLITE_IOERR: "free space on its disk, or check it",
-    sqlite3.SQLITE_BUSY: "stop the other program that has it open",
-    sqlite3.SQLITE_NOMEM: "free some memory",
-}
-"""The SQLite errors that do not indicate corruption, each with advice for the user."""
+_LAST_USE_MAX_S = epoch_created_s(EPOCH_MAX) - 365 * 24 * 3600
+"""A later time is corrupt, and would leave no room for further epochs."""
 
 SCHEMA = """
 CREATE TABLE properties (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID;
@@ -91,14 +106,60 @@ def has_tables(database: sqlite3.Connection) -> bool:
     return database.execute("SELECT 1 FROM sqlite_master").fetchone() is not None
 
 
-def _acquire_lock(path: Path) -> int:
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    if not try_lock(descriptor):
+def _acquire_lock(folder: Path, create: int = os.O_CREAT) -> int:
+    path = folder / LOCK_NAME
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC | create, 0o600)
+    except OSError:
+        if not path.is_file():
+            raise
+        # A read-only disk allows only this. NFS needs write access for the lock, so that is tried first.
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+    try:
+        if not try_lock(descriptor):
+            raise SpoolLockedError(
+                f"spool {folder} is in use by another process; stop that one, or give this agent a --dir of its own"
+            )
+    except BaseException:
         os.close(descriptor)
-        raise StopError(
-            f"spool {path.parent} is in use by another process; stop that one, or give this agent a --dir of its own"
-        )
+        raise
     return descriptor
+
+
+def lock_used_folder(folder: Path) -> int | None:
+    """Lock a folder that has had a spool, even on a read-only disk, and return the descriptor to close.
+
+    Return None if there is no lock file to open, as on a disk that is not mounted. Raise SpoolLockedError if another
+    process holds the lock.
+    """
+    try:
+        return _acquire_lock(folder, create=0)
+    except OSError:
+        return None
+
+
+def _open_immutable(path: Path) -> contextlib.closing[sqlite3.Connection]:
+    """Open the database as of its last checkpoint, which needs no write to the disk."""
+    return contextlib.closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True))
+
+
+def find_last_use_s(folder: Path) -> int:
+    """Return a Unix time that no epoch of the spool in `folder` exceeds, as far as its files tell, or else 0.
+
+    The spool may be damaged or missing. It must not be open in this process, which would lose SQLite's locks.
+    """
+    times_s = [0]
+    with contextlib.suppress(OSError):
+        for path in (folder / LOCK_NAME, *folder.glob(f"{FILE_NAME}*")):
+            with contextlib.suppress(OSError):
+                times_s.append(int(path.stat().st_mtime))
+
+    # The files' times are too early if the clock was not set during the last run.
+    with contextlib.suppress(sqlite3.Error, OSError, ValueError), _open_immutable(folder / FILE_NAME) as database:
+        rows = database.execute("SELECT CAST(value AS INTEGER) FROM properties WHERE name = 'last_created_s'")
+        times_s += [created_s for (created_s,) in rows if created_s is not None]
+    return max(time_s for time_s in times_s if time_s <= _LAST_USE_MAX_S)
 
 
 def _check_magic(path: Path) -> None:
@@ -107,7 +168,7 @@ def _check_magic(path: Path) -> None:
     with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
         start = file.read(len(_MAGIC))
         if start not in (b"", _MAGIC):
-            raise StopError(
+            raise SpoolDamagedError(
                 f"spool {path} is not an SQLite file (it starts with {start.hex()}); "
                 "move it away to start an empty spool"
             )
@@ -116,44 +177,63 @@ def _check_magic(path: Path) -> None:
 class SpoolFile:
     """The spool's open database. `device` becomes the owner of a new file and must be the owner of an existing one."""
 
+    on_corruption: Callable[[], None] | None = None
+    """Called when a sign of corruption is met, by an owner who will check the file at its next opening."""
+
     def __init__(self, directory: Path, device: str) -> None:
         self.path = directory / FILE_NAME
         try:
             make_folder(directory)
-            self._lock = _acquire_lock(directory / LOCK_NAME)
+            self._lock = _acquire_lock(directory)
         except OSError as error:
-            raise StopError(f"spool {directory} cannot be used: {error.strerror}; give another --dir") from None
+            raise classify_folder_error(error, directory) from None
 
         try:
-            _check_magic(self.path)
-            frames_written = find_last_commit_frame(self.path)
-            self.database = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=0.0)
-            try:
-                self._prepare(device)
-                self.damage = self._describe_wal_damage(frames_written)
-            except BaseException:
-                self.database.close()
-                raise
-        except (sqlite3.Error, OSError, ValueError) as error:
-            os.close(self._lock)
-            advice = _get_open_advice(error, self.path)
-            raise StopError(f"spool {self.path} cannot be opened: {error}; {advice}") from None
+            self._open(device)
         except BaseException:
             os.close(self._lock)
             raise
 
-    def _prepare(self, device: str) -> None:
-        run = self.database.execute
-        (version,) = run("PRAGMA user_version").fetchone()
-        (application,) = run("PRAGMA application_id").fetchone()
-        is_new = not has_tables(self.database)
-        if not is_new and application != APPLICATION_ID:
+    def _open(self, device: str) -> None:
+        try:
+            _check_magic(self.path)
+            wal = inspect_wal(self.path)
+            self.database = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=0.0)
+            try:
+                self._prepare(device)
+                # SQLite opens a read-only file silently. This statement fails there, and writes nothing elsewhere.
+                self.database.execute("DELETE FROM properties WHERE 0")
+                self.damage = self._describe_wal_damage(wal)
+            except BaseException:
+                self.database.close()
+                raise
+        except (sqlite3.Error, OSError, ValueError) as error:
+            failure = classify_open_error(error, self.path)
+            if isinstance(failure, SpoolDiskError):
+                self._reject_foreign_file(device)
+            raise failure from None
+
+    def _reject_foreign_file(self, device: str) -> None:
+        """Raise StopError if a file that cannot be opened for writing is newer or somebody else's."""
+        with contextlib.suppress(sqlite3.Error, OSError, ValueError), _open_immutable(self.path) as database:
+            self._check_format(database)
+            self._check_owner(database, device)
+
+    def _check_format(self, database: sqlite3.Connection) -> None:
+        (version,) = database.execute("PRAGMA user_version").fetchone()
+        (application,) = database.execute("PRAGMA application_id").fetchone()
+        if application != APPLICATION_ID and has_tables(database):
             raise StopError(f"{self.path} is another program's database; give another --dir")
         if version > VERSION:
             raise StopError(
                 f"spool {self.path} has version {version}, but this agent supports {VERSION}; upgrade the agent, "
                 "or move the file away to start an empty spool"
             )
+
+    def _prepare(self, device: str) -> None:
+        run = self.database.execute
+        self._check_format(self.database)
+        is_new = not has_tables(self.database)
 
         run(f"PRAGMA cache_size = -{CACHE_KIB}")
         run("PRAGMA temp_store = MEMORY")
@@ -170,32 +250,36 @@ class SpoolFile:
             self.database.executescript(
                 f"BEGIN;{SCHEMA}PRAGMA application_id = {APPLICATION_ID};PRAGMA user_version = {VERSION};COMMIT;"
             )
-        self._check_owner(device)
+        if not self._check_owner(self.database, device):
+            run("INSERT INTO properties VALUES ('device', ?)", (device,))
 
-    def _describe_wal_damage(self, frames_written: int) -> str:
-        """Checkpoint the write-ahead log, and return a warning if it had commits after a damaged frame, or else "".
+    def _describe_wal_damage(self, wal: WalEvidence) -> str:
+        """Checkpoint the write-ahead log, and return a warning if SQLite did not recover all of it, or else ""."""
+        try:
+            _, frames_recovered, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_FULL:
+                raise
+            # The backlog can still be read and sent. Only a checkpoint tells how many frames were recovered.
+            frames_recovered = wal.frames_committed
 
-        The checkpoint reports how many frames SQLite recovered, which is compared with `frames_written`.
-        """
-        _, frames_recovered, _ = self.database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-        if frames_written <= frames_recovered:
+        loss = wal.describe_loss(frames_recovered)
+        if not loss:
             return ""
-        frames_lost = frames_written - frames_recovered
         return (
-            f"the write-ahead log of spool {self.path} is damaged: it lost {frames_lost} of "
-            f"{count_of(frames_written, 'frame')}, with any unsent batches in them "
-            "(none, if power failed during the last write); check the disk"
+            f"rows may be lost, because the spool's write-ahead log is damaged: {loss} "
+            f"(no accepted row, if power failed during the last write); check the disk of {self.path}"
         )
 
-    def _check_owner(self, device: str) -> None:
-        owner_row = self.database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
-        if owner_row is None:
-            self.database.execute("INSERT INTO properties VALUES ('device', ?)", (device,))
-        elif owner_row[0] != device:
+    def _check_owner(self, database: sqlite3.Connection, device: str) -> bool:
+        """Return whether the file has an owner. Raise StopError if that is not `device`."""
+        owner_row = database.execute("SELECT value FROM properties WHERE name = 'device'").fetchone()
+        if owner_row is not None and owner_row[0] != device:
             raise StopError(
                 f"spool {self.path} belongs to device {quote_value(owner_row[0])}, not {quote_value(device)}; "
                 f"give --device {owner_row[0]}, or another --dir"
             )
+        return owner_row is not None
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
@@ -203,7 +287,7 @@ class SpoolFile:
 
         The block may execute ROLLBACK itself if it has nothing to save. The commit is then skipped.
 
-        Raise RetryError if the disk is full or failing, and StopError if the file is corrupt.
+        Raise SpoolWriteError if the disk is full, read-only or failing, and SpoolDamagedError if the file is corrupt.
         """
         try:
             self.database.execute("BEGIN IMMEDIATE")
@@ -231,13 +315,20 @@ class SpoolFile:
         return disk.f_bavail * disk.f_frsize + free_pages * self.page_bytes
 
     def classify_error(self, error: sqlite3.Error) -> EdgewaterError:
-        """Convert an SQLite error to RetryError if it is transient, and to StopError otherwise."""
-        advice = _get_transient_advice(error)
-        return RetryError(f"spool {self.path}: {error}; {advice}") if advice else self.corruption_error(str(error))
+        """Convert an SQLite error to SpoolDamagedError if it is a sign of corruption, and to a RetryError otherwise."""
+        if is_sign_of_damage(error):
+            return self.corruption_error(str(error))
+        return classify_transient_error(error, self.path)
 
-    def corruption_error(self, how: str) -> StopError:
-        """Return the error to raise when the file is no longer usable."""
-        return StopError(f"spool {self.path}: {how}; {_get_repair_advice(self.path)}")
+    def corruption_error(self, how: str) -> SpoolDamagedError:
+        """Notify `on_corruption`, and return the error to raise when the file is no longer usable."""
+        if self.on_corruption is None:
+            return SpoolDamagedError(f"spool {self.path}: {how}; {REPAIR_ADVICE.format(path=self.path)}")
+
+        self.on_corruption()
+        return SpoolDamagedError(
+            f"spool {self.path}: {how}; the agent's next start checks the file, and sets it aside if it is corrupt"
+        )
 
     def close(self) -> None:
         """Close the database, then release the folder's lock. A second call does nothing."""
@@ -245,28 +336,6 @@ class SpoolFile:
         lock, self._lock = self._lock, -1
         if lock >= 0:
             os.close(lock)
-
-
-def _get_transient_advice(error: Exception) -> str | None:
-    """Return the advice for a transient error, or None if the file may be corrupt."""
-    return _TRANSIENT_ERROR_ADVICE.get(_get_primary_error_code(error))
-
-
-def _get_primary_error_code(error: Exception) -> int:
-    # Extended codes hold the primary one in their low byte.
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF
-
-
-def _get_open_advice(error: Exception, path: Path) -> str:
-    """Return the advice for a failure to open the spool. It suggests an empty spool only if the file may be corrupt."""
-    if isinstance(error, OSError) or _get_primary_error_code(error) == sqlite3.SQLITE_CANTOPEN:
-        return "check its folder, its owner and the disk, then start"
-    advice = _get_transient_advice(error)
-    return f"{advice}, then start" if advice else _get_repair_advice(path)
-
-
-def _get_repair_advice(path: Path) -> str:
-    return f"check the disk; `sqlite3 {path} .recover` salvages readable data; remove the file to start empty"
 
 
 def read_ledger(path: Path | str) -> Iterator[bytes]:

@@ -49,11 +49,15 @@ class SessionTable:
     def load(self) -> list[tuple[int, int, int]]:
         """Return (epoch, priority, acknowledged seq) of each stored session. Call this when the file is opened."""
         property_row = self._execute("SELECT value FROM properties WHERE name = 'last_created_s'").fetchone()
-        self._last_created_s = int(property_row[0]) if property_row else 0
+        self.date_after(int(property_row[0]) if property_row else 0)
         rows = self._execute("SELECT epoch, priority, watermark FROM epochs").fetchall()
         if not all(isinstance(number, int) for row in rows for number in row):
             raise TypeError("an epoch is not a number")  # A flipped bit in the schema can cause this.
         return rows
+
+    def date_after(self, time_s: int) -> None:
+        """Give all further sessions a later creation time than `time_s`, whatever the clock says."""
+        self._last_created_s = max(self._last_created_s, time_s)
 
     def create(self, priority: int) -> SpoolSession:
         """Return a session with an epoch that was never used before. It is not stored yet."""
