@@ -11,7 +11,8 @@ Guarantees: a batch that `append` has accepted survives kill -9 and power failur
 Batches that arrive together share one sync. Only batches that a bridge has acknowledged are trimmed.
 
 Limits: all messages together, each counted with OVERHEAD_BYTES, may take `bytes_max`. `overflow.py` describes what
-happens when the spool is full, and `reserve.py` the part of it that is reserved for small rows.
+happens when the spool is full, and `reserve.py` the part of it that is reserved for small rows. `disk_reserve.py`
+describes what happens when its disk is full.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 
 from .batch_rewriting import BatchRewriter, DroppedValueHandler
+from .batches import NewBatch, SpoolPosition
+from .disk_reserve import ReservingSpoolFile
 from .messages import OVERHEAD_BYTES, MessageRow, MessageTable, PendingChanges, SpoolCounters, SpooledMessage
 from .metadata import read_properties, write_properties
 from .overflow import OverflowPolicy
@@ -47,6 +50,8 @@ __all__ = ["NewBatch", "Spool", "SpoolPosition", "SpoolSettings", "SpooledMessag
 _Message: TypeAlias = bytes
 """An alias, because the property `Spool.bytes` hides the built-in type inside that class."""
 TRIM_SLICE = 256
+_CONFINED_TRIM_SLICE = 32
+"""Deleting this many of the largest batches fits into the write-ahead log that a spool has on a full disk."""
 _VACUUM_BYTES = 1024 * 1024
 _FREE_BYTES_KEPT = 16 * 1024 * 1024
 """This much free space stays in the file, so that steady traffic does not make it grow and shrink repeatedly."""
@@ -54,48 +59,27 @@ _FREE_BYTES_KEPT = 16 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class SpoolSettings:
-    """The agent's settings that concern the spool."""
+    """The agent's settings that concern the spool.
+
+    `reserve` keeps room on the disk for deleting batches. A spool that is `in_memory` has no reserve, and a write-ahead
+    log in proportion to `bytes_max`.
+    """
 
     bytes_max: int = 256 * limits.MIB
     policy: str = "reject"
     compress: bool = True
     ledger: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class NewBatch:
-    """A batch that has no seq yet. Priority 0 is the highest, and PRIORITIES - 1 is the lowest.
-
-    `followers` are batches of the same priority that are appended directly after this one, atomically with it.
-    `properties` are written in the same transaction, and a value of None deletes one. They let the producer record its
-    progress for crash recovery, and nothing else reads them.
-    """
-
-    stream: str
-    rows: int
-    body: bytes
-    function: str = ""
-    function_version: bytes = bytes(limits.FUNCTION_VERSION_BYTES)
-    priority: int = 1
-    trace: bytes = b""
-    followers: tuple[NewBatch, ...] = ()
-    properties: Mapping[str, str | None] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class SpoolPosition:
-    """The position of an accepted batch. With followers, `seq` is that of the last batch and `bytes` is their total."""
-
-    epoch: int
-    seq: int
-    priority: int
-    bytes: int
+    reserve: bool = False
+    in_memory: bool = False
 
 
 @dataclass(slots=True)
 class _AppendChanges(PendingChanges):
     """The uncommitted effects of an append: new sessions by priority, and last seqs by epoch."""
 
+    added_bytes: int = 0
+    """The size of the accepted batches. Unlike `totals`, it does not fall when others are dropped."""
+    is_disk_short: bool = False
     new_sessions: dict[int, SpoolSession] = field(default_factory=dict)
     last_seqs: dict[int, int] = field(default_factory=dict)
 
@@ -112,7 +96,12 @@ class Spool:
         """
         self.device = check_device(device)
         self._settings = settings
-        self._file = SpoolFile(directory, device)
+        has_reserve = settings.reserve and not settings.in_memory
+        self._reserving_file = ReservingSpoolFile(directory, device, clock) if has_reserve else None
+        self._file = self._reserving_file or SpoolFile(directory, device)
+        self._no_room = f"the disk is full, so the spool cannot grow; free space in {directory}"
+        self.disk_problem = ""
+        """Why the disk refuses new batches, until one is accepted or some are deleted. Other threads may read it."""
         self.damage = self._file.damage
         """A description of the data that was found to be lost on opening, or an empty string."""
 
@@ -132,7 +121,11 @@ class Spool:
         """Larger batches are split on append where that is possible, so that none occupies a slow link for long."""
 
         try:
+            if settings.in_memory:
+                self._limit_wal(settings.bytes_max // 8)
             self._load()
+            if self._reserving_file is not None and not self._reserving_file.has_room(limits.KIB, 0):
+                self.disk_problem = self._no_room
         except sqlite3.Error as error:
             self._file.close()
             raise self._file.classify_error(error) from None
@@ -140,6 +133,10 @@ class Spool:
             # A corrupt row can hold other types where numbers belong.
             self._file.close()
             raise self._file.corruption_error(f"a row cannot be read ({error})") from None
+
+    def _limit_wal(self, wal_bytes: int) -> None:
+        self._execute(f"PRAGMA wal_autocheckpoint = {wal_bytes // self._file.page_bytes}")
+        self._execute(f"PRAGMA journal_size_limit = {wal_bytes}")
 
     def _load(self) -> None:
         stored_sessions = self._sessions.load()
@@ -160,6 +157,20 @@ class Spool:
             self._sessions.add(SpoolSession(epoch, PRIORITIES - 1, 0, last_seq, own=False))
 
         self._messages.load_totals()
+
+    def adopt(self, other: Spool, properties: Mapping[str, str | None]) -> None:
+        """Copy the sessions of `other` unchanged and write `properties`, in one transaction.
+
+        Call this before `append`, whose errors it raises.
+        """
+        from .session_copy import copy_sessions  # Few starts need it.
+
+        with self._file.transaction() as database:
+            copy_sessions(other._file.database, database)
+            write_properties(database, properties)
+            crash_point("agent.adopt.before_commit")
+        crash_point("agent.adopt.after_commit")
+        self._load()
 
     @property
     def counts(self) -> SpoolCounters:
@@ -198,14 +209,23 @@ class Spool:
         Raise RetryError if the disk is full, and StopError if the file is corrupt. No batch is accepted in either case.
         """
         change = _AppendChanges()
-        with self._file.transaction():
-            results = self._append_in_order(batches, change)
-            if not change.last_seqs:
-                # Nothing was accepted. A commit would only write batches that were dropped and restored, four times a
-                # second.
-                self._execute("ROLLBACK")
-            crash_point("agent.spool.before_commit")
+        try:
+            with self._file.transaction():
+                results = self._append_in_order(batches, change)
+                if not change.last_seqs:
+                    # Nothing was accepted. A commit would only write batches that were dropped and restored, four times
+                    # a second.
+                    self._execute("ROLLBACK")
+                crash_point("agent.spool.before_commit")
+        except RetryError as error:
+            self.disk_problem = str(error)
+            raise
         crash_point("agent.spool.after_commit")
+
+        if change.last_seqs:
+            self.disk_problem = ""
+        elif change.is_disk_short:
+            self.disk_problem = self._no_room
 
         # The state in memory changes only after the commit, so a failed transaction leaves nothing to undo.
         self._messages.apply_committed(change)
@@ -240,6 +260,8 @@ class Spool:
             self._reserve.check(batch.body, batch.rows, self._messages.totals.bytes, change.totals.bytes)
             parts, messages = self._encode_parts(batch, session.epoch, first_seq)
             needed_bytes = sum(len(message) + OVERHEAD_BYTES for message in messages)
+            # The disk is checked first, so that nothing is dropped for a batch that has to wait anyway.
+            self._check_disk(needed_bytes, len(messages), change)
             sessions = (*self._sessions.by_epoch.values(), *change.new_sessions.values())
             self._overflow.ensure_space(needed_bytes, batch.priority, sessions, change)
         except (RejectError, RetryError) as error:
@@ -254,7 +276,18 @@ class Spool:
 
         last_seq = first_seq + len(messages) - 1
         change.last_seqs[session.epoch] = last_seq
+        change.added_bytes += needed_bytes
         return SpoolPosition(session.epoch, last_seq, batch.priority, sum(map(len, messages)))
+
+    def _check_disk(self, needed_bytes: int, message_count: int, change: _AppendChanges) -> None:
+        """Raise RetryError if these messages would take the room that deleting needs."""
+        if self._reserving_file is None:
+            return
+        # Each message may leave a page nearly empty.
+        disk_bytes = needed_bytes + message_count * self._file.page_bytes
+        if not self._reserving_file.has_room(disk_bytes, change.added_bytes):
+            change.is_disk_short = True
+            raise RetryError(self._no_room)
 
     def _encode_parts(self, batch: NewBatch, epoch: int, first_seq: int) -> tuple[list[NewBatch], list[_Message]]:
         """Split a batch and its followers as needed, and return the parts and their messages."""
@@ -388,6 +421,10 @@ class Spool:
         """The sessions that currently receive new batches."""
         return list(self._sessions.active_by_priority.values())
 
+    def date_epochs_after(self, time_s: int) -> None:
+        """Give all further epochs a later time than `time_s`, whatever the clock says."""
+        self._sessions.date_after(time_s)
+
     def end_session(self, epoch: int) -> None:
         """Stop appending to an active session. The next batch of its priority starts a new session."""
         session = self._sessions.by_epoch[epoch]
@@ -406,10 +443,11 @@ class Spool:
         session = self._sessions.by_epoch[epoch]
         acknowledged = max(session.acknowledged, min(acknowledged, session.last_seq))
 
+        count_max = _CONFINED_TRIM_SLICE if self.confinement else TRIM_SLICE
         change = PendingChanges()
         with self._file.transaction():
             crash_point("agent.trim.before")
-            end = self._messages.find_slice_end(epoch, acknowledged, TRIM_SLICE)
+            end = self._messages.find_slice_end(epoch, acknowledged, count_max)
             if end is not None:
                 batches, rows = self._messages.delete(epoch, 0, end, change)
                 change.counts.trimmed_batches = batches
@@ -420,10 +458,26 @@ class Spool:
 
         session.acknowledged = acknowledged
         self._messages.apply_committed(change)
+        if end is not None:
+            self.disk_problem = ""
         return end is not None and end < acknowledged
+
+    @property
+    def confinement(self) -> str:
+        """A warning while a full disk has cost the spool its reserve, and otherwise an empty string."""
+        is_confined = self._reserving_file is not None and self._reserving_file.is_confined
+        return self._no_room if is_confined else ""
+
+    def restore_reserve(self) -> None:
+        """Allocate the reserve and let the spool grow again, if its disk was full and has room now. Call this often."""
+        if self._reserving_file is not None:
+            self._reserving_file.restore_reserve()
 
     def shrink(self) -> bool:
         """Return a slice of free pages to the file system if there are many. Return True if more remain."""
+        if self.confinement:
+            return False  # `restore_reserve` returns them in slices that fit the small write-ahead log.
+
         slice_pages = _VACUUM_BYTES // self._file.page_bytes
         reserved_pages = _FREE_BYTES_KEPT // self._file.page_bytes
 
@@ -456,6 +510,10 @@ class Spool:
 
         self._messages.apply_committed(change)
         del self._sessions.by_epoch[epoch]
+
+    def watch_for_corruption(self, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever an operation is about to raise SpoolDamagedError."""
+        self._file.on_corruption = callback
 
     def close(self) -> None:
         """Close the file. Everything that was accepted is already on disk."""

@@ -168,6 +168,11 @@ class SendWindow:
         """The epochs of all registered sessions."""
         return set(self._epochs)
 
+    @property
+    def is_all_acknowledged(self) -> bool:
+        """Whether a bridge has acknowledged every batch. Other threads may read it: `_ordered` is replaced whole."""
+        return all(session.acknowledged >= session.last_seq for session in self._ordered)
+
     def never_sent(self, epoch: int) -> bool:
         """Return True if no batch of the epoch has ever left this device."""
         session = self._epochs[epoch]

@@ -235,6 +235,11 @@ class Sender:
         return self._submitted_count == self.spool_writer.resolved_count and self.spool.drained
 
     @property
+    def is_backlog_acknowledged(self) -> bool:
+        """Whether bridges have acknowledged all batches in the spool, even if the disk could not store that."""
+        return self.send_window.is_all_acknowledged
+
+    @property
     def is_clock_unset(self) -> bool:
         corrector = self.clock_corrector
         return corrector is not None and bool(corrector.problem)
@@ -318,6 +323,7 @@ class Sender:
                 self._handle_event(item, now_s)
 
         self._trimmer.trim(now_s)
+        self._trimmer.check_disk()
         if self.failover.step(now_s):
             self._on_disconnected()
         self._trimmer.close_drained(self.failover)

@@ -76,6 +76,14 @@ class SpoolTrimmer:
         except RetryError as error:
             self._problems.record("trim", str(error))
 
+    def check_disk(self) -> None:
+        """Let the spool restore its reserve, and report a full disk until it has."""
+        self._spool.restore_reserve()
+        if self._spool.confinement:
+            self._problems.record("disk", self._spool.confinement)
+        else:
+            self._problems.clear("disk")
+
     def close_drained(self, failover: BrokerFailover) -> None:
         """Publish a close record for each drained, inactive session and delete it.
 
