@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -20,13 +22,15 @@ from edgewater.protocol.fixed_phrases import format_exit_problem
 from edgewater.protocol.health_reports import encode_report, make_report
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints, parse_mqtt_url
 from edgewater.system.error_messages import explain_error
+from edgewater.system.shared_files.last_good_files import is_under_up
 
 from .broker_probe import is_accepted
 from .enrollment.standby_brokers import StandbyBrokers
 from .settings import AgentSettings, resolve_device_name
+from .spool.errors import SpoolLockedError
 from .uplink.health_reports import REPORT_INTERVAL_S, find_agent_version
 
-__all__ = ["describe_exit", "forget_exits", "report_exit"]
+__all__ = ["describe_exit", "reporting_exit", "should_report_exits"]
 
 FIRST_WAIT_S = 60.0
 WAIT_MAX_S = 86_400.0
@@ -41,6 +45,29 @@ class _Attempt(msgspec.Struct):
 
     at_s: float
     wait_s: float
+
+
+def should_report_exits(settings: AgentSettings) -> bool:
+    """Return False if somebody sees the error anyway: a person who runs the agent without a run folder, or `up`."""
+    return bool(settings.run_dir) and not is_under_up()
+
+
+@contextmanager
+def reporting_exit(settings: AgentSettings) -> Iterator[None]:
+    """Tell the server of an error that ends the block, and raise it again."""
+    if not should_report_exits(settings):
+        yield
+        return
+
+    started_s = time.monotonic()
+    try:
+        yield
+    except SpoolLockedError:
+        raise  # The agent that has the spool reports for this device.
+    except Exception as error:
+        report_exit(settings, error, started_s, time.monotonic())
+        raise
+    forget_exits(settings)
 
 
 def describe_exit(error: Exception) -> str:

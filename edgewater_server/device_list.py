@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
-from edgewater.protocol.fixed_phrases import get_failing_function, split_problems
+from edgewater.protocol.fixed_phrases import get_failing_function, is_exit_problem, split_problems
 from edgewater.text.name_patterns import FLOOD_NAMES_MIN
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
@@ -140,6 +140,8 @@ def _describe_trouble(live: DeviceStats | None, alarms: OpenAlarms | None) -> st
 
 
 def _describe_problem(device: DeviceStats) -> str:
+    if device["silent"] and is_exit_problem(device["problem"]):
+        return f"silent: {device['problem']}"
     if device["silent"]:
         return "silent" + (f": usually seen every {format_duration(device['usual_s'])}" if device["usual_s"] else "")
     if device["problem"] and not device["ended"]:

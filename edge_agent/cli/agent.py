@@ -63,6 +63,7 @@ def _run_agent(arguments: argparse.Namespace) -> int:
         on_unknown=_warn_of_unknown_setting if launch else None,
     )
     from edge_agent.agent import EXIT_FAILED, EXIT_NOT_DRAINED, EXIT_OK, Agent
+    from edge_agent.exit_reports import reporting_exit
 
     if arguments.once:
         if settings.accept_deployments:
@@ -81,7 +82,8 @@ def _run_agent(arguments: argparse.Namespace) -> int:
                 for file in arguments.files:
                     check_syntax(Path(file))
             settings = resolve_join_setting(settings)
-        exit_status = Agent(settings, arguments.files, once=arguments.once, launch=launch).run()
+        with reporting_exit(settings):
+            exit_status = Agent(settings, arguments.files, once=arguments.once, launch=launch).run()
         if launch and exit_status != EXIT_FAILED:
             record_clean_stop(Path(settings.run_dir))
         return exit_status

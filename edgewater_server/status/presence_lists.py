@@ -90,4 +90,5 @@ def merge_entries(lists: Iterable[Mapping[str, DeviceEntry]]) -> dict[str, Devic
 
 
 def _rank_sighting(entry: DeviceEntry) -> tuple[bool, float]:
-    return not entry.get("indirect"), entry.get("seen_at") or 0.0
+    # An exit report is newer than the last sign of life.
+    return not entry.get("indirect"), max(entry.get("seen_at") or 0.0, entry.get("reported_at") or 0.0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from edgewater.protocol.fixed_phrases import is_exit_problem
 from edgewater.protocol.names import label_device
 from edgewater.status.conditions import Condition
 from edgewater.text.plurals import count_of
@@ -89,6 +90,7 @@ def find_device_problems(devices: Iterable[DeviceStats], document: StatusReport)
         if device["silent"] and device["seen_at"] is not None:
             text = f"is silent: it was last seen {format_duration(document['at'] - device['seen_at'])} ago"
             text += f", and usually sends every {format_duration(device['usual_s'])}" if device["usual_s"] else ""
+            text += f"; {device['problem']}" if is_exit_problem(device["problem"]) else ""
             yield _make_device_problem(device, text, "silent", device["seen_at"])
         elif device["problem"] and not device["ended"] and device["device"] not in local_devices:
             text = f"has a problem: {device['problem']}"
