@@ -47,6 +47,10 @@ def resolve_join_setting(settings: AgentSettings) -> AgentSettings:
     proxy = parse_proxy(settings.proxy)
     try:
         join(joining, folder, settings.device or default_device_name(settings.dir), proxy)
+    except OSError as error:
+        if not (folder / CERTIFICATE).exists():
+            raise
+        log.warning("%s cannot be written (%s); the agent uses the certificate that it has", folder, error.strerror)
     except (RetryError, StopError) as error:
         if not _has_expired_certificate(folder):
             raise

@@ -9,11 +9,12 @@ An agent that runs only briefly calls `renew_if_due()` instead. It keeps the tim
 modification time of the file RENEWAL.
 
 Limits: there is at most one thread, for the duration of one renewal. A service alert is raised once ALERT_AT of the
-lifetime has passed without a renewal.
+lifetime has passed without a renewal, or as soon as the CA's response cannot be stored.
 """
 
 from __future__ import annotations
 
+import errno
 import functools
 import logging
 import os
@@ -41,8 +42,13 @@ _BACKOFF_MIN_S = 30.0
 _JITTER_MAX_S = 60.0
 _EXPIRED_JITTER_MAX_S = 5.0
 _DISCONNECTED_INTERVAL_S = 600.0
+_DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
 
 log = logging.getLogger("edgewater.identity")
+
+
+class _UnwritableError(RetryError):
+    """The identity's disk is full, read-only or failing."""
 
 
 def create_renewer(directory: Path, proxy_url: str, clock: Clock) -> CertificateRenewer:
@@ -69,6 +75,7 @@ class CertificateRenewer:
         self._attempt_error: EdgewaterError | None = None
         self._connected = True
         self._refused = False
+        self._is_unwritable = False
         self._renamed = ""
         self.last_error = ""
         # The jitter keeps devices from contacting the CA all at once, for example after a power failure.
@@ -130,7 +137,10 @@ class CertificateRenewer:
         except EdgewaterError as error:
             self._attempt_error = error
         except Exception as error:  # noqa: BLE001 - reported like any other failure, so the agent keeps running
-            self._attempt_error = RetryError(f"{type(error).__name__}: {error}")
+            if isinstance(error, OSError) and error.errno in _DISK_ERRNOS:
+                self._attempt_error = _UnwritableError(f"{self._directory} cannot be written: {error.strerror}")
+            else:
+                self._attempt_error = RetryError(f"{type(error).__name__}: {error}")
 
     def _schedule_next_attempt(self, failure: EdgewaterError | None, now_s: float) -> None:
         error = "" if failure is None else str(failure)
@@ -138,6 +148,7 @@ class CertificateRenewer:
             log.warning("the identity is not renewed: %s", error)
         self.last_error = error
         self._refused = isinstance(failure, StopError)
+        self._is_unwritable = isinstance(failure, _UnwritableError)
         longest_s = self._max_delay_s()
         if error:
             self._failures += 1
@@ -165,7 +176,7 @@ class CertificateRenewer:
         log.info("the certificate of %s is valid until %s", holder.name, format_utc_minute(holder.until_s))
         self.holder = holder
         self.last_error = ""
-        self._refused = False
+        self._refused = self._is_unwritable = False
         self._failures = 0
         self._next_at_s = min(self._next_at_s, now_s + self._interval_s())
         return True
@@ -180,14 +191,14 @@ class CertificateRenewer:
             return describe_expired_certificate(self.holder, self._directory)
         if self._refused:
             return self.last_error
+
+        end = f"{'expired' if self._has_expired() else 'ends'} on {format_utc_minute(self.holder.until_s)}"
+        if self._is_unwritable:
+            return f"the certificate {end} and cannot be renewed, because {self.last_error}"
         if now_s < self.holder.time_at_fraction(ALERT_AT):
             return ""
         reason = self.last_error or "the CA has not issued a new one yet"
-        verb = "expired" if self._has_expired() else "ends"
-        return (
-            f"the certificate of {self.holder.name} {verb} on {format_utc_minute(self.holder.until_s)} and is "
-            f"not renewed: {reason}"
-        )
+        return f"the certificate of {self.holder.name} {end} and is not renewed: {reason}"
 
     def status(self) -> dict[str, Any]:
         """Return the fields for the status file. Times are in Unix seconds."""

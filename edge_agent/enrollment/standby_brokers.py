@@ -17,7 +17,14 @@ from edgewater.errors import SettingsError
 from edgewater.protocol.mqtt_url import BROKERS_MAX, parse_mqtt_url
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.tls.enrollment_messages import parse_ca_url
-from edgewater.tls.identity_files import JOINED, RENEWAL, STANDBY_BROKERS, make_identity_folder, replace_file
+from edgewater.tls.identity_files import (
+    JOINED,
+    RENEWAL,
+    STANDBY_BROKERS,
+    make_identity_folder,
+    remove_file,
+    replace_file,
+)
 
 __all__ = ["StandbyBrokers", "store_joined_broker", "store_standby_brokers"]
 
@@ -34,7 +41,7 @@ def store_joined_broker(directory: Path, url: str) -> None:
 def store_standby_brokers(directory: Path, addresses: Sequence[str]) -> None:
     """Replace the stored standbys with `addresses`, each of which is HOST:PORT."""
     if not addresses:
-        (directory / STANDBY_BROKERS).unlink(missing_ok=True)
+        remove_file(directory / STANDBY_BROKERS)
         return
     make_identity_folder(directory)
     replace_file(directory / STANDBY_BROKERS, "".join(f"{address}\n" for address in addresses[:BROKERS_MAX]))

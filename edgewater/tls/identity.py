@@ -164,15 +164,31 @@ class _ReloadingContext(ssl.SSLContext):
 
 def _load_identity(context: ssl.SSLContext, directory: Path) -> None:
     _load(directory / AUTHORITIES, lambda path: context.load_verify_locations(cafile=path))
-    _load(directory / CERTIFICATE, lambda path: context.load_cert_chain(path, directory / KEY))
+    _load_certificate_and_key(context, directory)
     if context.protocol == ssl.PROTOCOL_TLS_SERVER and (directory / REVOKED).exists():
         _load(directory / REVOKED, lambda path: context.load_verify_locations(cafile=path))
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+
+
+def _load_certificate_and_key(context: ssl.SSLContext, directory: Path) -> None:
+    certificate, key = directory / CERTIFICATE, directory / KEY
+    try:
+        context.load_cert_chain(certificate, key)
+    except OSError as error:  # ssl.SSLError too
+        # OpenSSL does not say which file it cannot read, so try the certificate alone.
+        _load(certificate, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations)
+        if getattr(error, "reason", None) == "KEY_VALUES_MISMATCH":
+            raise SettingsError(f"identity: {certificate} does not match its key; {_ENROLL_HINT}") from None
+        raise _to_settings_error(key, error) from None
 
 
 def _load(path: Path, load: Callable[[Path], object]) -> None:
     try:
         load(path)
     except OSError as error:  # ssl.SSLError too
-        reason = "does not match its key, or is not a PEM file" if isinstance(error, ssl.SSLError) else error.strerror
-        raise SettingsError(f"identity: {path} {reason}; {_ENROLL_HINT}") from None
+        raise _to_settings_error(path, error) from None
+
+
+def _to_settings_error(path: Path, error: OSError) -> SettingsError:
+    reason = "is damaged, or is not a PEM file" if isinstance(error, ssl.SSLError) else error.strerror
+    return SettingsError(f"identity: {path} {reason}; {_ENROLL_HINT}")

@@ -31,6 +31,7 @@ __all__ = [
     "STANDBY_BROKERS",
     "install_staged_identity",
     "make_identity_folder",
+    "remove_file",
     "replace_file",
 ]
 
@@ -69,6 +70,12 @@ def replace_file(
             os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
         file.write(text.encode())
     return True
+
+
+def remove_file(path: Path) -> None:
+    """Delete `path` if it exists. A read-only file system refuses even to delete a file that is missing."""
+    if path.exists():
+        path.unlink(missing_ok=True)
 
 
 def make_identity_folder(directory: Path) -> None:
