@@ -25,6 +25,7 @@ from edgewater.protocol.releases import release_version
 from .devices import Device
 from .restores import explain_left_alone
 from .revisions import Deployment, Revision, combine_attempts
+from .signing import CERTIFICATE_EXPIRED
 from .specs import CodeRule, Content, SpecIndex
 
 __all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "plan_device"]
@@ -102,13 +103,19 @@ def plan_device(
         elif (total_bytes := config_bytes + content.count_config_bytes()) > CONFIG_BYTES_MAX:
             withheld[name] = f"the device would have {total_bytes:,} bytes of configuration, over {CONFIG_BYTES_MAX:,}"
         elif distrust:
-            withheld[name] = f"the device is not trusted: {distrust}; enroll it again"
+            withheld[name] = f"the device is not trusted: {distrust}; {_advise_on_certificate(distrust)}"
         else:
             installed.add(name)
             config_bytes = total_bytes
 
     sent = {name: assignment for name, assignment in assignments.items() if name not in withheld}
     return DevicePlan(assignments, withheld, _identify(sent, device.report.certificate, key), left_alone)
+
+
+def _advise_on_certificate(distrust: str) -> str:
+    if distrust == CERTIFICATE_EXPIRED:
+        return "it gets a new one from the built-in CA when it is back online"
+    return "enroll it again"
 
 
 def _assign(

@@ -27,8 +27,9 @@ from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, ident
 
 from .cms import KEY_DERIVATION_INFO, encode_envelope
 
-__all__ = ["Signer"]
+__all__ = ["CERTIFICATE_EXPIRED", "Signer"]
 
+CERTIFICATE_EXPIRED = "its certificate has expired"
 _REVOCATION_LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 _INVALID = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion)
 
@@ -95,7 +96,7 @@ class Signer:
         if self._checked.get(device, ("",))[0] != pem or not pem:
             self._checked[device] = pem, *self._check_certificate(device, pem)
         _, problem, until_s = self._checked[device]
-        return problem or ("its certificate has expired" if until_s < now_s else "")
+        return problem or (CERTIFICATE_EXPIRED if until_s < now_s else "")
 
     def _check_certificate(self, device: str, pem: str) -> tuple[str, float]:
         try:

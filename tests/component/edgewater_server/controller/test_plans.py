@@ -151,6 +151,19 @@ def test_rollout_pauses_with_the_reason_if_no_target_has_a_certificate(fleet):
     assert "plug cannot install it: the device is not trusted" in fleet.get_status().rollout.reason
 
 
+def test_device_whose_certificate_has_expired_need_not_enroll_again(fleet):
+    switch_on(fleet, fleet.devices.setdefault("plug", ScriptedDevice("plug", "")))
+    fleet.deploy("v1", to="all", now=True)
+    fleet.clock.advance(20 * 365 * 86_400)
+
+    reasons = {}
+    for name in ("plug", "south-1"):
+        fleet.state.discard_plan(name)
+        reasons[name] = fleet.state.get_plan(fleet.state.devices.by_name[name]).withheld[NAME]
+    assert reasons["plug"].endswith("enroll it again")
+    assert reasons["south-1"].endswith("has expired; it gets a new one from the built-in CA when it is back online")
+
+
 def test_canary_that_loses_its_certificate_is_not_replaced(fleet):
     fleet.deploy("v1", to="all")
     (canary,) = fleet.list_on_trial()
