@@ -72,6 +72,8 @@ _EXCLUDED_NAMES = frozenset(
         IGNORE_FILE,
     }
 )
+_SPOOL_RESERVE = "spool.sqlite.reserve"
+"""Holds only zeros, and an agent allocates it again."""
 _SQLITE_SUFFIXES = frozenset({"wal", "shm", "journal"})
 
 
@@ -165,7 +167,7 @@ def _copy_own_files(directory: Path, target: Path) -> None:
         *(path for path in sorted(directory.iterdir()) if path.name not in _EXCLUDED_NAMES),
     ]
     for source in (file for top in tops for file in _list_files(top, (directory,))):
-        if is_journal_or_outbox(source, directory):
+        if is_journal_or_outbox(source, directory) or source.name == _SPOOL_RESERVE:
             continue
         copy = target / source.relative_to(directory)
         copy.parent.mkdir(parents=True, exist_ok=True)

@@ -20,6 +20,8 @@ import pyarrow as pa
 import pytest
 
 import lake
+from edge_agent.spool.disk_reserve import RESERVE_NAME
+from edge_agent.spool.spool import SpoolSettings
 from edgewater.errors import StopError
 from edgewater_server.alarms.controls.tables import CONTROLS, TargetRecord, build_control_rows, read_restore_mark
 from edgewater_server.backup.folder import backups_in
@@ -44,6 +46,7 @@ from tests.support.data.backups import (
     truncate,
     zero_out,
 )
+from tests.support.data.spooled import open_spool
 
 
 @pytest.fixture(scope="module")
@@ -269,6 +272,12 @@ def test_backup_copies_a_renamed_damaged_database_and_linked_folders(run: Comman
     run("restore", back_up(run), "--dir", "new")
     assert Path("new/ca/ca.sqlite.damaged").read_bytes() == (DATA / "ca/ca.sqlite.damaged").read_bytes()
     assert contents(Path("new/ca/linked")) == {Path(name): b"rows"}
+
+
+def test_backup_leaves_out_the_reserve_of_a_spool(run: Command) -> None:
+    open_spool(DATA / "agent/well", device="well", settings=SpoolSettings(reserve=True)).close()
+    assert (DATA / "agent/well" / RESERVE_NAME).exists()
+    assert [path.name for path in back_up(run).rglob("well/spool.sqlite*")] == ["spool.sqlite"]
 
 
 # Backups of release b4a9e3b
