@@ -25,6 +25,7 @@ from edgewater.protocol.batch_splitting import split_body
 from edgewater.protocol.wire import Kind
 from edgewater.system.crash_points import crash_point
 
+from .disk_reserve import CONFINED_COMMIT_BYTES, ReservingSpoolFile
 from .messages import MessageRow, MessageTable, PendingChanges
 from .metadata import write_properties
 from .sessions import SessionTable, SpoolSession
@@ -56,6 +57,9 @@ class BatchRewriter:
 
         Start at `seq`. Return the seq at which to continue, or None at the end of the session.
         """
+        if isinstance(self._file, ReservingSpoolFile) and self._file.is_confined:
+            bytes_max = min(bytes_max, CONFINED_COMMIT_BYTES)
+
         change = PendingChanges()
         next_seq: int | None = seq
         with self._file.transaction():

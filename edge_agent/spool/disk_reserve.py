@@ -29,16 +29,17 @@ from edgewater.system.files.file_locks import try_lock
 
 from .errors import DiskFault, SpoolWriteError
 
-__all__ = ["RESERVE_BYTES", "RESERVE_NAME", "WORKING_BYTES", "ReservingSpoolFile", "reserve_fits"]
+__all__ = ["CONFINED_COMMIT_BYTES", "RESERVE_BYTES", "RESERVE_NAME", "ReservingSpoolFile", "reserve_fits"]
 
 RESERVE_NAME = f"{FILE_NAME}.reserve"
 RESERVE_BYTES = 5 * MIB
 """Enough to checkpoint a WAL of the usual 4 MB."""
 WORKING_BYTES = 768 * KIB
-"""Enough for the largest batch, and for _CONFINED_COMMIT_BYTES of earlier commits in the WAL."""
+"""Enough for the largest batch, and for CONFINED_COMMIT_BYTES of earlier commits in the WAL."""
 _MARGIN_BYTES = MIB
 """Must be free beside a new reserve, or the room from deleting the reserve would suffice to allocate it again."""
-_CONFINED_COMMIT_BYTES = 128 * KIB
+CONFINED_COMMIT_BYTES = 128 * KIB
+"""A confined spool commits and checkpoints about this much at a time, unless a single batch is larger."""
 _LARGE_COMMIT_BYTES = 512 * KIB
 _SPARE_PAGES = 16
 """For the index and the inner pages that a batch may split."""
@@ -168,7 +169,7 @@ class ReservingSpoolFile(SpoolFile):
         """Return True if a transaction that has added `uncommitted_bytes` may add `needed_bytes` more."""
         commit_bytes = uncommitted_bytes + needed_bytes
         if self.is_confined:
-            if uncommitted_bytes and commit_bytes > _CONFINED_COMMIT_BYTES:
+            if uncommitted_bytes and commit_bytes > CONFINED_COMMIT_BYTES:
                 return False
             needed_pages = needed_bytes * 1.05 / self.page_bytes + _SPARE_PAGES
             return needed_pages <= self._read_pragma("freelist_count")
@@ -215,7 +216,7 @@ class ReservingSpoolFile(SpoolFile):
                 # With secure_delete, which is Debian's default, all pages of a deleted batch pass through the WAL.
                 pragmas = {
                     "max_page_count": self._read_pragma("page_count"),
-                    "wal_autocheckpoint": _CONFINED_COMMIT_BYTES // self.page_bytes,
+                    "wal_autocheckpoint": CONFINED_COMMIT_BYTES // self.page_bytes,
                     "secure_delete": 0,
                 }
                 self._usual_pragmas = {name: self._read_pragma(name) for name in pragmas}
@@ -232,7 +233,7 @@ class ReservingSpoolFile(SpoolFile):
         wal_growth = max(0, WORKING_BYTES - _measure_file(wal))
         free_bytes = _measure_free_bytes(self._folder)
         if database_growth:
-            if free_bytes < database_growth + wal_growth + _CONFINED_COMMIT_BYTES:
+            if free_bytes < database_growth + wal_growth + CONFINED_COMMIT_BYTES:
                 return
         elif not wal_growth or not free_bytes:
             return
@@ -260,8 +261,8 @@ class ReservingSpoolFile(SpoolFile):
             return
 
         try:
-            for _ in range(0, missing_bytes, _CONFINED_COMMIT_BYTES):
-                self.database.executescript(f"PRAGMA incremental_vacuum({_CONFINED_COMMIT_BYTES // self.page_bytes})")
+            for _ in range(0, missing_bytes, CONFINED_COMMIT_BYTES):
+                self.database.executescript(f"PRAGMA incremental_vacuum({CONFINED_COMMIT_BYTES // self.page_bytes})")
                 self._checkpoint()
         finally:
             self._write_pragmas({"max_page_count": self._read_pragma("page_count")})

@@ -274,6 +274,7 @@ class MessageTable:
 
     def update_message(self, stored: MessageRow, message: bytes, rows: int, change: PendingChanges) -> None:
         """Replace the message of the row `stored` with `message`, which has `rows` rows."""
+        self._free_pages(stored)
         values = (message, zlib.crc32(message), rows, stored.epoch, stored.seq_first)
         self._execute("UPDATE messages SET message = ?, crc32 = ?, rows = ? WHERE epoch = ? AND seq_first = ?", values)
         change.totals.add(SpoolTotals(len(message) - len(stored.message)))
@@ -281,6 +282,11 @@ class MessageTable:
             self._execute(
                 "UPDATE ledger SET message = ? WHERE epoch = ? AND seq = ?", (message, stored.epoch, stored.seq_first)
             )
+
+    def _free_pages(self, stored: MessageRow) -> None:
+        """Empty a message before it is replaced. SQLite would take the new pages first, which a full disk prevents."""
+        position = (stored.epoch, stored.seq_first)
+        self._execute("UPDATE messages SET message = x'' WHERE epoch = ? AND seq_first = ?", position)
 
     def renumber(self, epoch: int, new_epoch: int) -> None:
         """Move all messages of `epoch`, none of which has ever been sent, to `new_epoch`."""
@@ -295,6 +301,7 @@ class MessageTable:
             if stored.is_intact:
                 message = wire.replace_epoch(message, new_epoch)
                 crc32 = zlib.crc32(message)
+            self._free_pages(stored)
             values = (new_epoch, message, crc32, epoch, seq)
             self._execute(
                 "UPDATE messages SET epoch = ?, message = ?, crc32 = ? WHERE epoch = ? AND seq_first = ?", values

@@ -18,7 +18,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock
-from tests.support.data.spooled import append_batches, batch, open_spool, value_of
+from tests.support.data.spooled import append_batches, batch, body, open_spool, value_of
 from tests.support.fakes.sender_bench import Bench
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.required import requires
@@ -196,6 +196,21 @@ def test_empty_spool_keeps_working_when_a_log_fills_the_disk(open_card, is_runni
         assert card.offer(pad=400_000, count=1)
         card.drain()
     assert not card.spool.damage
+
+
+def test_times_of_a_backlog_can_be_corrected_on_a_full_disk(open_card):
+    card = open_card("8m")
+    card.fill()
+    card.has_greedy_log = True
+    card.restart()
+    card.write_log()
+
+    (session,) = card.spool.list_sessions()
+    seq = 1
+    while seq is not None:
+        seq = card.spool.rewriter.rewrite_bodies(session.epoch, seq, MIB, lambda *_: body([-1], pad=3000))
+    card.accepted = [-1] * len(card.accepted)
+    card.drain()
 
 
 def test_extended_wal_is_no_damage_after_a_kill(open_card, tmp_path):
