@@ -120,7 +120,8 @@ class Device:
         self._acknowledged = (0, 0)
         self._answer_at_s: float | None = None
         generator = random.Random(1)
-        self.spool = Spool(folder, "flash", SpoolSettings(), self.clock, random_32=lambda: generator.getrandbits(32))
+        settings = SpoolSettings(reserve=True)
+        self.spool = Spool(folder, "flash", settings, self.clock, random_32=lambda: generator.getrandbits(32))
         self._sender = Sender(
             self.spool, SendWindow(SendWindowSettings(), generator, lambda: _NONCE),
             ReconnectPolicy(parse_endpoints("mqtt://a"), "random", generator),
