@@ -133,6 +133,9 @@ class Spool:
             # A corrupt row can hold other types where numbers belong.
             self._file.close()
             raise self._file.corruption_error(f"a row cannot be read ({error})") from None
+        except EdgewaterError:
+            self._file.close()
+            raise
 
     def _limit_wal(self, wal_bytes: int) -> None:
         self._execute(f"PRAGMA wal_autocheckpoint = {wal_bytes // self._file.page_bytes}")

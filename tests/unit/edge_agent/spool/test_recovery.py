@@ -43,7 +43,8 @@ class Device:
 
     def create_spool(self, name=DEVICE):
         settings = SpoolSettings(compress=False)
-        return Spool(self.folder, name, settings, self.clock, random_32=lambda: self._random.getrandbits(32))
+        self.spool = Spool(self.folder, name, settings, self.clock, random_32=lambda: self._random.getrandbits(32))
+        return self.spool
 
     def start(self, name=DEVICE):
         return contextlib.closing(open_with_recovery(self.folder, lambda: self.create_spool(name)))
@@ -158,6 +159,20 @@ def test_damage_that_is_met_while_running_is_repaired_by_the_next_start(device):
     assert device.arrived == [*before, 3]
 
 
+def test_spool_whose_index_cannot_be_rebuilt_is_set_aside(device):
+    device.leave_backlog()
+    ((index_sql,),) = device.execute("SELECT sql FROM sqlite_master WHERE name = 'messages_in_order'")
+    with contextlib.closing(sqlite3.connect(device.database)) as database, database:
+        database.execute("DROP INDEX messages_in_order")
+        database.execute("UPDATE messages SET seq_first = 5 WHERE seq_first = 6")
+        database.execute(f"{index_sql} WHERE seq_first != 5")
+        database.execute("PRAGMA writable_schema = ON")
+        database.execute("UPDATE sqlite_master SET sql = ? WHERE name = 'messages_in_order'", (index_sql,))
+
+    assert "was damaged" in device.run(3)
+    assert device.arrived == [1, 2, 3]
+
+
 def test_bug_that_looks_like_damage_leaves_an_intact_spool_alone(device, monkeypatch):
     device.leave_backlog()
     with monkeypatch.context() as patch:
@@ -211,13 +226,11 @@ def test_crash_at_any_step_of_setting_aside_is_finished_by_the_next_start(tmp_pa
         os.truncate(device.database, 10)
         steps_left = step
         with contextlib.suppress(Crash):
-            device.start().thing.close()
+            device.start()
         has_crashed, steps_left = steps_left <= 0, 0
+        device.spool.close()
         if not has_crashed:
             break
-        # The spool that a crash left open still holds the old lock.
-        (device.folder / "spool.lock").unlink()
-        (device.folder / "spool.lock").touch()
 
         assert "was damaged" in device.run(3), step
         assert device.arrived == [1, 2, 3], step
