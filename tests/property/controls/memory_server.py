@@ -49,7 +49,8 @@ class _Lake:
     values: dict[str, float] = field(default_factory=dict)
     arrivals: dict[tuple[str, str], Arrival] = field(default_factory=dict)
     devices: set[str] = field(default_factory=set)
-    reports: dict[tuple[str, str], Any] = field(default_factory=dict)
+    reports: dict[tuple[tuple[str, str], bool], Any] = field(default_factory=dict)
+    """The newest timely reading of each series, and the newest late one."""
     retired: frozenset[str] = frozenset()
     holding: frozenset[tuple[str, str, str, str]] = frozenset()
     state: dict[tuple[str, str], dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
@@ -193,13 +194,13 @@ class MemoryServer:
         lake.versions["readings"] += 1
         for reading in readings:
             at = now - timedelta(seconds=now_s - reading.measured_s)
-            if reading.is_imported or (now - at > _LATE and reading.name in ("power", "setpoint")):
+            if reading.is_imported:
                 continue
             lake.values[reading.name] = reading.value
             lake.arrivals[reading.device, reading.name] = Arrival(at, now)
             lake.devices.add(reading.device)
             report = datetime_to_us(now), datetime_to_us(at), lake.versions["readings"], 0, reading.value
-            lake.reports[reading.device, reading.name] = report
+            lake.reports[(reading.device, reading.name), now - at > _LATE] = report
 
     def set_retired(self, device: str, _now: datetime, *, is_retired: bool) -> None:
         self.lake.retired = frozenset([device] if is_retired else [])
@@ -240,9 +241,9 @@ def _parse(settings: Settings) -> AlarmConfig:
 def _read_reports(reader: reports.ReportReader, lake: _Lake, table: str, position: Any) -> None:
     if position.version != lake.versions[table]:
         position.version = lake.versions[table]
-        for series in reader._since_us.keys() & lake.reports.keys():
-            if lake.reports[series][0] <= reader._get_horizon_us():
-                reader._note(series, reports._Reading(*lake.reports[series]))
+        for (series, _), report in sorted(lake.reports.items(), key=lambda item: item[1]):
+            if report[0] <= reader._get_horizon_us():
+                reader._note(series, reports._Reading(*report))
 
 
 def _read_arrivals(lake: _Lake, source: ValueSource, devices: list[str], _since: datetime) -> dict[str, Arrival]:

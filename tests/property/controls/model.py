@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 from collections import Counter, defaultdict
@@ -23,6 +24,8 @@ from .server import START, HostClock, Killed, Server, Service
 _REQUEST_AGE_S_MAX = 15
 _CALM_PASS_TICKS = 5
 _BUSY_S = 14
+_OLD_REPORT_AGES_S = (300, 250, 200, 150)
+"""They shrink as those of a backlog do. A steady age is what a slow clock looks like, and such reports count."""
 
 
 class _Tap(NamedTuple):
@@ -64,6 +67,7 @@ class Model:
         self._backup: tuple[dict[str, Reading], set[str]] | None = None
         self._is_restored = False
         self._reports = defaultdict[str, list[tuple[float, Value]]](list)
+        self._old_report_ages_s = itertools.cycle(_OLD_REPORT_AGES_S)
         self._taps: list[_Tap] = []
         self._delayed_taps: list[tuple[float, _Tap]] = []
 
@@ -380,9 +384,8 @@ class Model:
             return ""
         value = self._rng.choice((judge.page.wanted, None)) or Plant.draw_value(actuator, self._rng)
         is_imported = self._rng.random() < 0.5
-        reading = Reading(
-            actuator.device, actuator.confirm, to_number(value), now_s - 300 * (not is_imported), is_imported
-        )
+        age_s = 0 if is_imported else next(self._old_report_ages_s)
+        reading = Reading(actuator.device, actuator.confirm, to_number(value), now_s - age_s, is_imported)
         self._server.write_readings([reading], now_s, self._now)
         return str(reading)
 

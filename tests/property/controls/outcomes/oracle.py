@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from .machines import Machine, Probe, Tank
-from .stories import REPEAT_S, SET_FOR_S, Story
+from .stories import EXPIRES_S, PROBE_INTERVAL_S, REPEAT_S, SET_FOR_S, Story
 
 REACTION_S = 120
 """How long a server that can see and reach a machine may take. That includes the wait for a probe's next reading."""
@@ -69,6 +69,7 @@ class MachineOracle:
         self._needed_s = self._run_s = 0
 
         self._changed_s = self._troubled_s = self._commanded_s = -math.inf
+        self._answered_late_s = -math.inf
         self._spare_starts = 0
         self._spare_messages = 0
 
@@ -99,8 +100,11 @@ class MachineOracle:
         is_repeat = self._story.options.has_timer and self._now_s - self._commanded_s >= REPEAT_S
         self._commanded_s = self._now_s
         self._counts["commands"] += 1
-        if self._now_s - self._changed_s > _CALM_S and not is_repeat:
-            self._fail(Fault.TOO_MANY_COMMANDS)
+        if self._now_s - max(self._changed_s, self._answered_late_s) > _CALM_S and not is_repeat:
+            # A server may wait before it acts on a change, but it acts only once.
+            if self._answered_late_s > self._changed_s:
+                self._fail(Fault.TOO_MANY_COMMANDS)
+            self._answered_late_s = self._now_s
         if not has_started:
             return
 
@@ -144,8 +148,8 @@ class MachineOracle:
         """Follow what the owner's rule asks for, by the probe's value if it has one."""
         machine = self._machine
         was_needed = self._is_needed
-        level = machine.level if machine.probe is not Probe.STUCK else 0.0
-        self._is_needed = level < machine.starts_below or (was_needed and level <= machine.stops_above)
+        level = round(machine.level, 1) if machine.probe is not Probe.STUCK else 0.0
+        self._is_needed = level < machine.starts_below or (was_needed and level < machine.stops_above)
         if self._is_needed != was_needed or self._has_crossed_full():
             self._changed_s = self._now_s
             self._spare_starts += self._is_needed
@@ -163,8 +167,10 @@ class MachineOracle:
             self.note_event()
 
         # The rule's next demand is a new one, and so is one that returns with its readings.
-        has_new_demand = not self._is_needed or machine.probe is not Probe.WORKS or machine.is_dry
-        if has_new_demand or not circumstances.stores_rows or machine.is_running:
+        is_cut_off = not circumstances.stores_rows or (self._story.has_own_probes and not circumstances.is_reachable)
+        lacks_readings = is_cut_off or machine.probe in (Probe.DEAD, Probe.LATE)
+        has_expired = self._has_lasted("no readings", EXPIRES_S - PROBE_INTERVAL_S, holds=lacks_readings)
+        if has_expired or not self._is_needed or machine.is_dry or machine.is_running:
             self._is_stop_binding = False
         if self._button is not None and self._button != machine.is_running and circumstances.is_reachable:
             self._button = None

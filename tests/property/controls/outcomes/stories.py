@@ -94,7 +94,7 @@ STORIES = {
     "dead-plug": Story(Shelly, (Room,), (Event(30, "power cut", 2000),), 840),
     "full-disk": Story(Tasmota, (Tank,), (_ON, Event(90, "full disk", 2000), _DRY), 600, _TIMER, margin=9),
     "stalled-worker": Story(Esphome, (Tank,), (_ON, Event(90, "stalled worker", 2000), _DRY), 600, _TIMER),
-    "unchanged-relay": Story(Shelly, (Tank,), (_OFF, Event(80, "off")), 480),
+    "unchanged-relay": Story(Shelly, (Tank,), (_OFF, Event(80, "off")), 600),
     "rename": Story(Tasmota, (Tank,), (_OFF, Event(80, "rename")), 120),
     "swapped-names": Story(Shelly, (Tank, Room), (_OFF, Event(80, "swap names")), 120),
     "stop-at-the-button": Story(Tasmota, (Room,), (Event(50, "button"), Event(90, "power cut", 10)), 240),
