@@ -84,7 +84,8 @@ def report_exit(settings: AgentSettings, error: Exception, started_s: float, now
 
     try:
         if _start_attempt(Path(settings.run_dir, _ATTEMPT_FILE), now_s):
-            _send_report(settings, describe_exit(error))
+            # The server's list of devices shows only the start of the text, which the spool's path would fill.
+            _send_report(settings, describe_exit(error).replace(f" {settings.dir}/", " "))
     except (OSError, EdgewaterError) as failure:
         log.info("the server cannot be told why the agent exits: %s", failure)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -31,7 +30,7 @@ def test_status_and_devices_name_the_error_of_an_agent_that_exits(tmp_path: Path
             spool.execute("PRAGMA user_version = 99")
         assert agent.start().wait() == 1
         until(lambda: "device well-1 has a problem: the agent exits: spool" in print_status(fleet), what="the reason")
-        until(lambda: "has version 99" in json.loads(fleet.run("devices", "--json"))["trouble"], what="the device list")
+        until(lambda: "has version 99" in fleet.run("devices"), what="the device list")
 
         # This agent connects before it fails, and no exit report is due, so its own last report must have the reason.
         with closing(sqlite3.connect(tmp_path / "devices/well-1/spool/spool.sqlite")) as spool:

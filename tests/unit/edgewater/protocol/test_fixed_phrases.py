@@ -53,6 +53,12 @@ def test_zone_notes_are_recognized_by_their_ends_alone():
     assert not fixed_phrases.is_zone_note("any text (--time)")
 
 
+def test_exit_report_is_recognized_by_its_start_alone():
+    assert fixed_phrases.format_exit_problem("any text") == "the agent exits: any text"
+    assert fixed_phrases.is_exit_problem("the agent exits: any text")
+    assert not fixed_phrases.is_exit_problem("function scale: the agent exits: any text")
+
+
 def test_health_report_keeps_its_format_with_any_errors():
     problems = [
         "any text",
