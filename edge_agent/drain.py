@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from pathlib import Path
 
 from edge_agent.settings import (
     AgentSettings,
@@ -16,6 +17,8 @@ __all__ = ["Drain"]
 
 ONCE_DRAIN_TIMEOUT_S = 30.0
 """The drain timeout of a single run if `drain_timeout_s` is not set."""
+STAND_IN_DRAIN_TIMEOUT_S = 5.0
+"""The same for a spool in memory, which is always drained because its rows may not outlast the stop."""
 
 log = logging.getLogger("edgewater.agent")
 
@@ -32,7 +35,7 @@ class Drain:
         self._poll_while = poll_while
 
     def wait_until_idle(self) -> None:
-        self._wait_while(lambda: not self._sender.idle, self._settings.drain_timeout_s)
+        self._wait_while(lambda: not self._sender.idle, self._settings.drain_timeout_s or STAND_IN_DRAIN_TIMEOUT_S)
 
     def wait_after_single_run(self) -> None:
         """Wait for the clock, and then until the spool is empty and a bridge has answered."""
@@ -58,6 +61,10 @@ class Drain:
         batches = count_of(self._sender.spool.batches, "batch", "batches")
         log.warning("not drained: %s left in the spool %s for the next start", batches, self._settings.dir)
         return False
+
+    def report_rows_in_memory(self, folder: Path) -> None:
+        batches = count_of(self._sender.spool.batches, "batch", "batches")
+        log.error("not drained: %s left in memory, and lost unless %s remains until the next start", batches, folder)
 
     def _wait_while(self, condition: Callable[[], bool], timeout_s: float) -> None:
         end_s = self._clock.monotonic_s() + timeout_s

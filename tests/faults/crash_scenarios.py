@@ -28,6 +28,7 @@ __all__ = ["AT_START", "COVERED_BY", "CrashPointHarness", "covered_by", "run_cra
 DEVICES = ["dev-0", "dev-1", "dev-2"]
 
 COVERED_BY = {
+    "agent.adopt.": "tests/e2e/agent/test_stand_in.py",
     "agent.clock.": "tests/e2e/agent/test_unset_clock.py",
     "agent.mend.": "tests/faults/power/test_spool_points.py",
     "agent.skip.": "tests/faults/power/test_spool_points.py",

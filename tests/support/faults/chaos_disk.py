@@ -15,7 +15,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["full_disk", "small_disk"]
+__all__ = ["full_disk", "read_only_disk", "small_disk"]
 
 
 @contextlib.contextmanager
@@ -43,3 +43,13 @@ def full_disk(folder: Path) -> Iterator[None]:
         yield
     finally:
         ballast.unlink()
+
+
+@contextlib.contextmanager
+def read_only_disk(folder: Path) -> Iterator[None]:
+    """Mount the small disk on `folder` read-only until the block ends. No file there may be open for writing."""
+    subprocess.run(["mount", "-o", "remount,ro", folder], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["mount", "-o", "remount,rw", folder], check=True)

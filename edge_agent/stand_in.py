@@ -1,0 +1,228 @@
+"""Open the agent's spool on its disk, or a stand-in in the run folder if that disk is full, read-only or failing.
+
+The run folder of an installed agent is in memory. It outlasts a restart of the agent, but not a stop or a reboot. The
+spool is chosen once for each start, and `disk_watchdog.py` decides when to restart.
+
+Guarantees: a start on a working disk copies the stand-in's sessions unchanged, in one transaction, and then deletes the
+stand-in. A crash in between repeats the copy, so no row is lost or doubled. The disk's spool stays locked while the
+stand-in is in use. A disk without that lock file may not be mounted yet, and gets no stand-in.
+
+Limits: the stand-in takes at most BYTES_MAX and a quarter of the room in the run folder, which must be on another file
+system than the spool.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import TypeAlias
+
+from edge_agent.clock.correction import merge_clock_records, release_held_rows
+from edge_agent.settings import AgentSettings
+from edge_agent.spool.disk_reserve import RESERVE_BYTES, RESERVE_NAME, reserve_fits
+from edge_agent.spool.errors import DiskFault, SpoolDiskError, SpoolWriteError
+from edge_agent.spool.recovery import open_with_recovery
+from edge_agent.spool.spool import Spool, SpoolSettings
+from edge_agent.spool_file import FILE_NAME, LOCK_NAME, find_last_use_s, lock_used_folder
+from edgewater.errors import StopError
+from edgewater.limits import KIB, MIB
+from edgewater.text.plurals import count_of
+
+__all__ = ["SpoolFactory", "StandIn"]
+
+BYTES_MAX = 8 * MIB
+_BYTES_MIN = 256 * KIB
+_MESSAGES_SHARE = 0.5
+"""The rest is for the write-ahead log, and for pages that a message fills only by half."""
+_PROBE_NAME = f"{FILE_NAME}.probe"
+_PROBE_BYTES = 4 * KIB
+
+SpoolFactory: TypeAlias = Callable[[Path, SpoolSettings], Spool]
+
+log = logging.getLogger("edgewater.agent")
+
+
+class StandIn:
+    """The stand-in of one run of the agent, whether or not that run needs it."""
+
+    def __init__(self, settings: AgentSettings, device: str, create: SpoolFactory) -> None:
+        self._settings = settings
+        self._create = create
+        self._spool_settings = SpoolSettings(
+            settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger, reserve=True
+        )
+        self.folder = Path(settings.run_dir, f"spool-{device}")
+        self._request_file = Path(settings.run_dir, f"leave-disk-{device}")
+        self._fault: DiskFault | None = None
+        self._disk_lock: int | None = None
+        self.bytes_max = 0
+        """The limit of the messages' size while the stand-in is in use."""
+
+    @property
+    def is_in_use(self) -> bool:
+        return self._fault is not None
+
+    @property
+    def problem(self) -> str:
+        """A sentence for the health report while the stand-in is in use."""
+        if self._fault is None:
+            return ""
+        return (
+            f"rows wait in memory, because the disk is {self._fault.value}; a stop or power cut can lose them; "
+            f"check {self._settings.dir}"
+        )
+
+    @property
+    def is_possible(self) -> bool:
+        """Whether the disk has been used before, and the run folder has room on another file system."""
+        if not self._settings.run_dir:
+            return False
+        try:
+            disk = (self._settings.dir / LOCK_NAME).stat().st_dev
+            self.folder.parent.mkdir(parents=True, exist_ok=True)
+            return self.folder.parent.stat().st_dev != disk and self._measure_share() >= _BYTES_MIN
+        except OSError:
+            return False
+
+    def request(self) -> None:
+        """Make the next start use the stand-in, even if the disk's spool opens."""
+        try:
+            self._request_file.touch()
+        except OSError as error:
+            log.warning("%s cannot be written: %s", self._request_file, error.strerror)
+
+    def open_best_spool(self, *, is_on_trial: bool) -> Spool:
+        """Return the disk's spool with the rows of an earlier stand-in, or else the stand-in.
+
+        An agent on trial gets no stand-in, so that the launcher rolls back a version that cannot use the disk.
+        """
+        is_allowed = not is_on_trial and self.is_possible
+        known_fault = self._find_known_fault()
+        if known_fault is not None and is_allowed:
+            return self._open_in_place_of_disk(known_fault)
+
+        try:
+            spool = self._open_disk(has_room=known_fault is None)
+        except (SpoolDiskError, SpoolWriteError) as error:
+            if not is_allowed:
+                raise
+            log.error("%s", error)
+            return self._open_in_place_of_disk(error.fault)
+
+        if spool.disk_problem and spool.drained and is_allowed:
+            spool.close()
+            return self._open_in_place_of_disk(self.find_disk_fault() or DiskFault.FULL)
+        return spool
+
+    def close(self) -> None:
+        """Release the lock of the disk's spool. The stand-in's rows stay for the next start."""
+        if self._disk_lock is not None:
+            os.close(self._disk_lock)
+            self._disk_lock = None
+
+    def find_disk_fault(self) -> DiskFault | None:
+        """Return why the disk cannot take the reserve and the stand-in's rows now, or None if it can."""
+        folder = self._settings.dir
+        try:
+            # The copy is written twice, to the write-ahead log and to the database.
+            needed_bytes = 2 * self._measure_own_bytes() + RESERVE_BYTES - _measure_files(folder, RESERVE_NAME)
+
+            disk = os.statvfs(folder)
+            if disk.f_flag & os.ST_RDONLY:
+                return DiskFault.READ_ONLY
+            if not reserve_fits(folder) or (disk.f_blocks and disk.f_bavail * disk.f_frsize < needed_bytes):
+                return DiskFault.FULL
+            _write_probe(folder / _PROBE_NAME)
+        except OSError as error:
+            faults = {errno.ENOSPC: DiskFault.FULL, errno.EDQUOT: DiskFault.FULL, errno.EROFS: DiskFault.READ_ONLY}
+            return faults.get(error.errno or 0, DiskFault.FAILING)
+        return None
+
+    @property
+    def _exists(self) -> bool:
+        return bool(self._settings.run_dir) and (self.folder / FILE_NAME).exists()
+
+    def _find_known_fault(self) -> DiskFault | None:
+        """Return the disk's fault if the last run asked to leave it, or had left it and it is no better."""
+        if self._settings.run_dir and self._request_file.exists():
+            self._request_file.unlink()
+            return self.find_disk_fault() or DiskFault.FAILING
+        return self.find_disk_fault() if self._exists else None
+
+    def _open_disk(self, *, has_room: bool) -> Spool:
+        folder = self._settings.dir
+        with contextlib.ExitStack() as on_failure:
+            spool = open_with_recovery(folder, lambda: self._create(folder, self._spool_settings))
+            on_failure.callback(spool.close)
+            if has_room and self._exists:
+                self._move_rows_to(spool)
+            if self._settings.clock_wait_s <= 0:
+                release_held_rows(spool)  # The sender does this too, but too late to choose another spool.
+            on_failure.pop_all()
+        return spool
+
+    def _move_rows_to(self, spool: Spool) -> None:
+        try:
+            own_spool = self._open_own_spool()
+        except StopError as error:
+            # The disk works, so a fault of the run folder must not keep the agent from measuring.
+            spool.damage = spool.damage or f"rows in memory may be lost, unless the next start reads them: {error}"
+            return
+
+        with contextlib.closing(own_spool):
+            spool.adopt(own_spool, merge_clock_records(spool, own_spool))
+            spool.damage = spool.damage or own_spool.damage
+            batches = count_of(own_spool.batches, "batch", "batches")
+
+        # Without the database, what a crash leaves of the folder is deleted before its next use.
+        (self.folder / FILE_NAME).unlink()
+        shutil.rmtree(self.folder)
+        log.info("the spool is on the disk again, with %s from memory", batches)
+
+    def _open_in_place_of_disk(self, fault: DiskFault) -> Spool:
+        folder = self._settings.dir
+        self._disk_lock = lock_used_folder(folder)
+        if self._disk_lock is None:
+            raise StopError(f"the disk of spool {folder} is {fault.value}, and its lock cannot be opened; check it")
+
+        if self.folder.exists() and not self._exists:
+            shutil.rmtree(self.folder)
+        spool = self._open_own_spool()
+        spool.date_epochs_after(find_last_use_s(folder))
+        self._fault = fault
+        log.warning("%s", self.problem)
+        return spool
+
+    def _open_own_spool(self) -> Spool:
+        self.bytes_max = min(self._settings.spool_bytes_max, int(self._measure_share() * _MESSAGES_SHARE))
+        spool_settings = replace(self._spool_settings, bytes_max=self.bytes_max, in_memory=True)
+        return open_with_recovery(self.folder, lambda: self._create(self.folder, spool_settings))
+
+    def _measure_share(self) -> int:
+        """Return the bytes that the stand-in's files may take. Those that they have already count as room."""
+        memory = os.statvfs(self.folder.parent)
+        room_bytes = memory.f_bavail * memory.f_frsize + self._measure_own_bytes()
+        return min(BYTES_MAX, room_bytes // 4)
+
+    def _measure_own_bytes(self) -> int:
+        return _measure_files(self.folder, f"{FILE_NAME}*")
+
+
+def _measure_files(folder: Path, pattern: str) -> int:
+    return sum(path.stat().st_size for path in folder.glob(pattern))
+
+
+def _write_probe(path: Path) -> None:
+    """Raise OSError unless a small file can be written and synced."""
+    try:
+        with path.open("wb", buffering=0) as file:
+            file.write(bytes(_PROBE_BYTES))
+            os.fsync(file.fileno())
+    finally:
+        path.unlink(missing_ok=True)
