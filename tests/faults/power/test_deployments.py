@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.deployments import bytecode, downloads
+from edgewater.errors import StopError
 from edgewater.protocol.deployments import TrialOptions
 from tests.support.fakes.deployed_device import NAME, TRIAL, DeployedDevice, ReleaseServer, build_wheel
 from tests.support.faults.failing_files import Call, watch_files
@@ -104,7 +105,7 @@ def cut_power(disks: Path, seed: int, every: int, ignore: Callable[[Call], bool]
     for number, (call, passed, desired) in enumerate(cuts):
         try:
             workload.check_restart(disks / str(number) / "deployments", passed, desired)
-        except AssertionError as error:
+        except (AssertionError, StopError) as error:
             raise AssertionError(f"power lost before {call}, on the way from {passed} to {desired}") from error
         shutil.rmtree(disks / str(number))
     return len(cuts)
