@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -79,3 +80,24 @@ def test_agent_whose_uplink_is_stuck_stops_cleanly_with_a_failure_status(
     assert agent.run() == EXIT_FAILED
     assert agent.get_status_fields("stopped")["function_rows_lost"] == 0
     assert (tmp_path / "run" / "stuck-restarts").read_text() == "1"
+
+
+@pytest.mark.usefixtures("_own_signals")
+@pytest.mark.parametrize("can_restart", [False, True])
+def test_agent_restarts_for_its_disk_only_if_its_deployments_allow_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, can_restart: bool
+) -> None:
+    monkeypatch.setenv("WATCHDOG_USEC", "60000000")
+    monkeypatch.setattr("edge_agent.disk_watchdog.FIRST_WAIT_S", 0.0)
+    monkeypatch.setattr("edge_agent.stand_in.StandIn.is_possible", True)
+    monkeypatch.setattr("edge_agent.uplink.mqtt_connection.UplinkConnection.start", lambda _: None)
+    agent = Agent(AgentSettings(device="pump-7", dir=tmp_path / "spool", run_dir=str(tmp_path)), [])
+    agent.sender.spool.disk_problem = "the disk is full"
+    monkeypatch.setattr(agent, "_deployments", Mock(problem="", fallback="", can_restart=can_restart))
+    monkeypatch.setattr(agent._status, "write", lambda _state: None)
+    monkeypatch.setattr(
+        agent, "_poll_while", lambda _condition, state: agent._run_periodic_tasks(state, time.monotonic())
+    )
+
+    assert agent.run() == (EXIT_FAILED if can_restart else 0)
+    assert (tmp_path / "leave-disk-pump-7").exists() == can_restart
