@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -41,6 +42,7 @@ from edgewater.errors import SettingsError, StopError
 from edgewater.limits import EPOCH_IDLE_S
 from edgewater.protocol import acknowledgements
 from edgewater.protocol.columns import bytes_column
+from edgewater.protocol.health_reports import decode_report
 from edgewater.protocol.names import epoch_created_s
 from edgewater.protocol.wire import encode_columns, parse_message_header
 from edgewater.settings.loading import load_settings
@@ -653,7 +655,10 @@ def test_health_report_has_a_certificate_problem_before_a_function_problem(
     agent._supervisor.functions[0].last_error = "no sensor"
     agent._status._identity = SimpleNamespace(problem=certificate, status=dict)  # type: ignore[assignment]
     agent._status.write("running")
-    assert agent.sender.health_reporter.other_problem == told
+
+    broker = Mock(usable=True)
+    agent.sender.health_reporter.send_final_report(broker, 0.0)
+    assert decode_report(broker.publish.call_args.args[1]).problem == told
     agent._supervisor.close()
     agent.sender.spool.close()
 
