@@ -199,6 +199,7 @@ class ReservingSpoolFile(SpoolFile):
                 self._check_at_s = now_s + _RETRY_INTERVAL_S
 
     def _allocate_reserve(self) -> bool:
+        """Return whether the spool may grow: it has its reserve now, or a limit on the size of files forbids one."""
         _delete(self._reserve)
         try:
             _extend(self._reserve, RESERVE_BYTES + _MARGIN_BYTES)
@@ -206,7 +207,7 @@ class ReservingSpoolFile(SpoolFile):
         except OSError as error:
             log.debug("%s cannot be allocated: %s", self._reserve, error)
             _delete(self._reserve)
-            return False
+            return error.errno == errno.EFBIG
         return True
 
     def _confine(self) -> None:

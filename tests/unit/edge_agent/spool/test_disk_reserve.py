@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 import subprocess
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -350,6 +352,13 @@ def test_reserve_is_allocated_once_and_then_left_alone(tmp_path, monkeypatch, ha
         append_batches(spool, batch())
         spool.restore_reserve()
     assert reserve.stat().st_mtime == 1
+
+
+def test_spool_grows_without_a_reserve_if_files_may_not_be_that_large(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "posix_fallocate", Mock(side_effect=OSError(errno.EFBIG, "File too large")))
+    with contextlib.closing(open_spool(tmp_path, settings=SETTINGS)) as spool:
+        append_batches(spool, *[batch(pad=3000)] * 500)
+        assert not spool.confinement
 
 
 @pytest.mark.parametrize("settings", [SpoolSettings(), replace(SETTINGS, in_memory=True)])
