@@ -93,6 +93,12 @@ class Target:
             self.round.started_s = self.reports_from_s = self.record.sent_s
             self.round.value = self.record.wanted
 
+    def roll_back(self, stored: TargetRecord) -> Target:
+        """Return a target without the changes that were not stored, or their round. It still knows its last attempt."""
+        target = Target(self.control, stored)
+        target.attempted_s = min(target.attempted_s, max(self.attempted_s, self.record.other_sent_s))
+        return target
+
     def note_stop(self) -> None:
         """Let a report that arrives during the stop confirm the value, unless an earlier value may follow it."""
         if self.round.started_s < math.inf and not (self.record.is_settled or self.round.unconfirmed):

@@ -66,8 +66,10 @@ class TargetSet:
             stored = self._records.get(key)
             if stored == target.record:
                 target.record = self._records[key]
+            elif stored and stored.state != State.REMOVED and get_actuator(stored) == get_actuator(target.record):
+                self.active[key] = target.roll_back(stored)
             else:
-                del self.active[key]  # Its round belongs to changes that were not stored.
+                del self.active[key]
         return records
 
     def set_controls(self, controls: Mapping[str, Control], details: DeviceDetails, now_s: float) -> None:
