@@ -75,13 +75,20 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
             service.start()
             service.wait_for_notification("READY=1")
             until(lambda: bridge.rows > 5, what=f"rows of the release: {service}")
+            rows_accepted = []
             for version, wheel in ((today, wheel_of(today, tmp_path)), (first, released_wheel(commit))):
                 # Nobody tells the agent that its rows are durable, so that some wait for the next version.
                 bridge.answering = False
                 rows = bridge.rows
                 until(lambda rows=rows: bridge.rows > rows + 5, what=f"rows without an answer: {service}")
+                # Later rows do not arrive at all, so that only the spool has them.
+                bridge.rows_max = bridge.rows
+                accepted = _count_accepted_rows(layout)
+                until(lambda accepted=accepted: _count_accepted_rows(layout) > accepted + 20, what="a backlog")
                 run(layout.command, "agent", "upgrade", "--user", "--to", wheel, "--trial-s", "60", "--python", PYTHON)
+                rows_accepted.append(_count_accepted_rows(layout))
                 service.stop()
+                bridge.rows_max = sys.maxsize
                 bridge.answering = True
                 service.start()
                 service.wait_for_notification("READY=1")
@@ -102,6 +109,14 @@ def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: st
     # Each start counts from 0 again; between two of them no number is left out.
     assert all(later in (number + 1, 0) for number, later in pairwise(numbers)), numbers
     assert numbers.count(0) == 5
+    rows_by_start = [number + 1 for number, later in pairwise(numbers) if later == 0]
+    assert rows_by_start[0] >= rows_accepted[0], "the release's backlog is incomplete"
+    assert rows_by_start[2] >= rows_accepted[1], "the backlog that the release took over is incomplete"
+
+
+def _count_accepted_rows(layout: InstallLayout) -> int:
+    """Return the number of rows that the running agent has put into its spool."""
+    return int(json.loads((layout.run / "agent-pump-7.json").read_bytes())["rows_accepted"])
 
 
 def _passed(layout: InstallLayout) -> bool:
