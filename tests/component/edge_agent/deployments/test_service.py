@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 import tempfile
 import time
@@ -14,7 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from edge_agent.deployments.service import NONCE_LIFE_S, DeploymentService
+from edge_agent.deployments.service import FALLBACK_REPORTED_S, NONCE_LIFE_S, DeploymentService
 from edge_agent.settings import AgentSettings, validate_agent_settings
 from edgewater.errors import SettingsError
 from edgewater.protocol import deployments as protocol
@@ -22,6 +23,7 @@ from edgewater.protocol.deployments import ChunkRequest, DesiredDeployment, Desi
 from edgewater.system.clock import ManualClock
 from tests.support.fakes.deployed_device import NAME, FakeSupervisor, ReleaseServer
 from tests.support.fakes.identities import DAY_S, TestedAuthority
+from tests.support.faults.failing_files import Call, watch_files
 from tests.support.required import requires
 from tests.support.wait import until
 
@@ -61,9 +63,12 @@ class World:
         else:
             self.service.on_message(protocol.encode(self.files.answer(decoded)))
 
-    def sign(self, signer: Path | None = None, device: str = "pump-7", **fields: Any) -> SignedState:
+    def sign(
+        self, signer: Path | None = None, device: str = "pump-7", is_removed: bool = False, **fields: Any
+    ) -> SignedState:
         signer = signer or self.controller
-        entry = DesiredDeployment(NAME, 1, self.files.add_release({"boiler.py": b"# good"}), **fields)
+        release = None if is_removed else self.files.add_release({"boiler.py": b"# good"})
+        entry = DesiredDeployment(NAME, 1, release, **fields)
         state, nonce = protocol.encode(DesiredState("one", (entry,))), self.reports[-1].nonce
         key = load_pem_private_key((signer / "key.pem").read_bytes(), None)
         assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -253,3 +258,36 @@ def test_older_controller_which_confirms_nothing_gets_the_certificate_in_every_r
     for _ in range(20):
         world.step(60)
     assert [report.certificate for report in world.reports] == [(world.identity / "certificate.pem").read_text()] * 21
+
+
+def test_use_of_the_copy_is_reported_until_an_hour_after_the_first_connection(world: World) -> None:
+    world.deliver(world.sign())
+    assert world.service.fallback == ""
+    (world.folder / "deployments" / "state.json").write_bytes(b"")
+    world.connected = False
+    world.service = world.start(identity=str(world.identity))
+    world.step(2 * FALLBACK_REPORTED_S)
+
+    world.connected = True
+    world.step()
+    world.step(FALLBACK_REPORTED_S - 1)
+    assert "its copy is used" in world.service.fallback
+    world.step()
+    assert world.service.fallback == ""
+
+
+def test_agent_cannot_restart_until_a_removal_is_saved(world: World) -> None:
+    def refuse_changes(call: Call) -> bool:
+        if call.operation != "open":
+            raise OSError(errno.EROFS, "Read-only file system")
+        return True
+
+    world.deliver(world.sign())
+    assert world.service.can_restart
+
+    with watch_files(world.folder / "deployments", refuse_changes):
+        world.service.on_message(protocol.encode(world.sign(is_removed=True)))
+        until(lambda: world.step().problem and not world.supervisor.sources)
+        assert not world.service.can_restart
+    until(lambda: not world.step().problem)
+    assert world.service.can_restart
