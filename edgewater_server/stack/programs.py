@@ -17,10 +17,10 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.project import read_project_files
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
+from stream_jobs.jobs.file_detection import detect_file_kinds
 
 from .auto_reload import AutoReloader
 from .event_labels import WARNING
-from .file_detection import detect_file_kinds
 from .job_processes import JobProcesses
 from .kept_versions import KeptVersions
 from .loaded_items import wait_for_functions

@@ -31,9 +31,9 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.status.service_environment import LOG_FORMAT_VARIABLE
 from edgewater.system.shared_files.last_good_files import reading_copies
 from edgewater_server.site.data_directory import DirectoryLock
+from stream_jobs.jobs.file_detection import detect_file_kinds
 
 from .boot_plan import BootPlan, StandIn
-from .file_detection import detect_file_kinds
 from .kept_versions import SETTINGS, STAND_IN_FOLDER, KeptVersions
 from .last_run import LastRun
 from .settings_file import build_check_command, read_settings

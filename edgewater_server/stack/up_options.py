@@ -12,8 +12,8 @@ from edgewater.errors import StopError
 from edgewater.settings.project import find_settings_file, read_project_files
 from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
 from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
+from stream_jobs.jobs.file_detection import detect_file_kinds, parse_source
 
-from .file_detection import detect_file_kinds, parse_source
 from .up_addresses import ALL_INTERFACES
 
 __all__ = [
@@ -21,6 +21,7 @@ __all__ = [
     "apply_project",
     "classify_broken_files",
     "classify_files",
+    "is_default_project",
     "name_job_workers",
     "reread_project",
 ]
@@ -64,6 +65,12 @@ def apply_project(options: UpOptions) -> UpOptions:
     config = find_settings_file(options.config, options.directory)
     has_files = bool(options.files or options.functions or options.jobs)
     return reread_project(replace(options, config=config, follows_project=config is not None and not has_files))
+
+
+def is_default_project(options: UpOptions) -> bool:
+    """Return True if `up` would have the same directory and settings without `--dir` and `--config`."""
+    default = find_settings_file(None, options.directory)
+    return default is not None and options.config is not None and default.resolve() == options.config.resolve()
 
 
 def reread_project(options: UpOptions) -> UpOptions:

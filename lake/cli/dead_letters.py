@@ -80,6 +80,7 @@ def add_dead_letter_commands(parser: argparse.ArgumentParser) -> argparse._SubPa
         _run_discard,
         "delete dead letters without processing them",
         "  edgewater dead-letters discard edgewater.batches/0/1234\n"
+        "  edgewater dead-letters discard --mapping meters\n"
         "  edgewater dead-letters discard --job alerts --yes\n",
         "A step with key= makes a new dead letter if it fails for the same row again, in a rerun or after a late row.",
     )
@@ -100,23 +101,28 @@ def parse_selection(arguments: argparse.Namespace) -> DeadLetterFilter:
     from lake.dead_letters.search import DeadLetterFilter
 
     if bool(arguments.ids) + arguments.all + _has_filter(arguments) != 1:
-        raise SettingsError("select dead letters in one way: by id, with --device, --job and --since, or with --all")
+        raise SettingsError(
+            "select dead letters in one way: by id, with --device, --job, --mapping, --other and --since, or with --all"
+        )
 
     since = None
     if arguments.since is not None:
         timezone = find_local_zone(arguments.dir, getattr(arguments, "config", None))
         since = parse_deletion_time(arguments.since, datetime.now(UTC), "--since", timezone)
-    return DeadLetterFilter(arguments.device, arguments.job, since)
+    return DeadLetterFilter(arguments.device, arguments.job, since, arguments.mapping, arguments.other)
 
 
 def _has_filter(arguments: argparse.Namespace) -> bool:
-    return any(value is not None for value in (arguments.device, arguments.job, arguments.since))
+    values = (arguments.device, arguments.job, arguments.mapping, arguments.since)
+    return arguments.other or any(value is not None for value in values)
 
 
 def _add_filter_options(parser: argparse.ArgumentParser) -> None:
-    """Add `--device`, `--job` and `--since`."""
+    """Add `--device`, `--job`, `--mapping`, `--other` and `--since`."""
     parser.add_argument("--device", metavar="NAME", help="only dead letters from this device")
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
+    parser.add_argument("--mapping", metavar="NAME", help="only dead letters that this mapping rejected")
+    parser.add_argument("--other", action="store_true", help="only dead letters that no job or mapping rejected")
     parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
 
 
@@ -140,7 +146,7 @@ def _run_list(arguments: argparse.Namespace) -> None:
 
     snapshot = open_selected_commits(arguments).snapshot()
     since = None if arguments.since is None else parse_time_option(arguments.since, datetime.now(UTC))
-    letter_filter = DeadLetterFilter(arguments.device, arguments.job, since)
+    letter_filter = DeadLetterFilter(arguments.device, arguments.job, since, arguments.mapping, arguments.other)
     letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
     if arguments.json:
         print_json(letters)
@@ -161,7 +167,7 @@ def _run_list(arguments: argparse.Namespace) -> None:
     empty_message = "no dead letters match" if _has_filter(arguments) else "no dead letters"
     print_table([{name: row[name] for name in used} for row in rows], empty_message, whole=("id", "time"))
     if total > len(rows):
-        print(f"({len(rows):,} of {total:,}; --limit, --since, --device and --job select others)")
+        print(f"({len(rows):,} of {total:,}; --limit, --since, --device, --job and --mapping select others)")
     if letter_filter.since is not None and (untimed := _count_untimed(snapshot, letter_filter)):
         print(f"(--since leaves out {count_of(untimed, 'dead letter')} that an earlier release stored without a time)")
 

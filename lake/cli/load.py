@@ -82,9 +82,11 @@ def _run_load(arguments: argparse.Namespace) -> None:
         else:
             with lake.transaction() as transaction:
                 transaction.overwrite(name, rows)
-        frozen_notes = _describe_frozen_readers(snapshot, name) if types else []
+        reader_notes = _describe_recomputing_steps(snapshot, name)
+        if types:
+            reader_notes += _describe_frozen_readers(snapshot, name)
     print(f"table {name} has {count_of(rows.num_rows, 'row')}: {', '.join(rows.column_names)}")
-    for note in frozen_notes:
+    for note in reader_notes:
         print(note)
 
 
@@ -95,6 +97,24 @@ def _check_loaded_columns(table: str, stored: list[str], loaded: list[str]) -> N
             f"table {table} holds device data and cannot be replaced; if you loaded it before a stream added rows, "
             f"give a file with the columns that it had then, which come first in: {', '.join(stored)}"
         )
+
+
+def _describe_recomputing_steps(snapshot: InternalSnapshot, table: str) -> list[str]:
+    """Name the steps that replay past rows when `table` changes, because that also applies their saved edits."""
+    from lake.snapshots.catalog import find_readers
+
+    # Final tables and the steps that read the log never change a result, so they pass no change on.
+    following = [entry for entry in snapshot.catalog if entry.kind in ("view", "stored", "keyed")]
+    tables_by_step: dict[tuple[str, str], list[str]] = {}
+    for entry in find_readers(following, [table]):
+        if entry.kind == "keyed" and entry.name in snapshot.tables and snapshot.rows(entry.name):
+            tables_by_step.setdefault((entry.job_name, entry.progress_name), []).append(entry.name)
+
+    return [
+        f"note: job {job} will recompute past results in {', '.join(tables)} with the step's current code, "
+        "if the step's input has changed"
+        for (job, _), tables in tables_by_step.items()
+    ]
 
 
 def _describe_frozen_readers(snapshot: InternalSnapshot, table: str) -> list[str]:

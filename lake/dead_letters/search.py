@@ -17,13 +17,19 @@ from datetime import datetime
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
-from edgewater.protocol.fixed_phrases import parse_failed_step, parse_step_traceback
+from edgewater.protocol.fixed_phrases import (
+    PARTIAL_REASON_PREFIX,
+    REFUSED_REASON_PREFIX,
+    parse_failed_step,
+    parse_step_traceback,
+)
 from edgewater.text.tables import escape_text
 from lake.snapshots.catalog import find_job_id
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 __all__ = [
     "LOG_POSITION_SQL",
+    "MAPPING_SQL",
     "SHOWN_BYTES_MAX",
     "WITH_IDS_SQL",
     "DeadLetterFilter",
@@ -43,6 +49,10 @@ _HASH_CHARACTERS = 12
 
 LOG_POSITION_SQL = """concat_ws('/', topic, "partition", "offset")"""
 """A SQL expression over `dead_letters` that gives a dead letter's position in the message log."""
+MAPPING_SQL = (
+    rf"nullif(regexp_extract(reason, '^(?:{PARTIAL_REASON_PREFIX}|{REFUSED_REASON_PREFIX})?mapping (\S+): ', 1), '')"
+)
+"""A SQL expression over `dead_letters` that gives the mapping that has rejected a dead letter, or NULL."""
 _WITH_ORIGIN = f"""
     SELECT *,
         CASE WHEN "offset" IS NOT NULL THEN {LOG_POSITION_SQL}
@@ -72,6 +82,9 @@ class DeadLetterFilter:
     device: str | None = None
     job: str | None = None
     since: datetime | None = None
+    mapping: str | None = None
+    only_other: bool = False
+    """Whether to select only those that neither a job nor a mapping has rejected."""
 
 
 def build_filter_condition(snapshot: InternalSnapshot, letter_filter: DeadLetterFilter) -> tuple[str, list[object]]:
@@ -84,11 +97,14 @@ def build_filter_condition(snapshot: InternalSnapshot, letter_filter: DeadLetter
     for condition, value in (
         ("device = ?", letter_filter.device),
         ("job = ?", job),
+        (f"{MAPPING_SQL} = ?", letter_filter.mapping),
         ("received_at >= ?", letter_filter.since),
     ):
         if value is not None:
             conditions.append(condition)
             parameters.append(value)
+    if letter_filter.only_other:
+        conditions.append(f"job IS NULL AND {MAPPING_SQL} IS NULL")
     return " AND ".join(conditions), parameters
 
 

@@ -9,21 +9,23 @@ from __future__ import annotations
 
 import argparse
 import copy
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.settings.loading import load_settings
-from edgewater.settings.project import read_project_timezone
+from edgewater.settings.project import find_settings_file, read_project_files, read_project_timezone
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.dead_letters import add_dead_letter_commands, add_limit_option, add_selection_options, parse_selection
 from lake.cli.shared_options import DIRECTORY, add_command, open_selected_commits
 from stream_jobs.cli.lake_option import check_first_host
-from stream_jobs.cli.rerun import locate_journal, register_changed_steps, rerun_steps
+from stream_jobs.cli.rerun import RerunOptions, add_accept_failures_option, rerun_steps
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from lake.snapshots.internal_snapshot import InternalSnapshot
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.dead_letters.replay import ReplayOutcome
     from stream_jobs.jobs.job import Job
@@ -37,7 +39,7 @@ FAILURES_SHOWN_MAX = 20
 _DESCRIPTION = """\
 Use this after you have fixed a job's step or a mapping, or upgraded Edgewater. One transaction writes the rows and
 deletes the dead letter. Dead letters that still fail are kept. A step with key= is rerun, which replaces the results
-of all its keys from the earliest selected row on."""
+of all its keys from the earliest selected row on, unless newly failing rows would cost stored results."""
 
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
@@ -48,6 +50,8 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         "replay",
         _run_replay,
         "reprocess dead letters after their cause is fixed",
+        "  edgewater dead-letters replay --job alerts\n"
+        "  edgewater dead-letters replay --mapping meters\n"
         "  edgewater dead-letters replay edgewater.batches/0/1234\n"
         "  edgewater dead-letters replay --job alerts --jobs alerts.py\n"
         "  edgewater dead-letters replay --all --config edgewater.toml --dry-run\n",
@@ -61,7 +65,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=[],
         metavar="FILE.py",
-        help="job files to run besides the default job; each gets its own dead letters and the unreadable ones",
+        help="job files to run besides the project's; each gets its own dead letters and the unreadable ones",
     )
     replay.add_argument(
         "--config",
@@ -71,22 +75,21 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         help="file with the [[mappings]] of third-party devices",
     )
     replay.add_argument("--dry-run", action="store_true", help="show what would be replayed, and change nothing")
+    add_accept_failures_option(replay)
 
 
 def _run_replay(arguments: argparse.Namespace) -> int:
     from lake.dead_letters.search import get_dead_letter, is_of_stateful_step, list_dead_letters
-    from lake.derived.catalog_listing import list_entries
-    from lake.snapshots.catalog import find_job_id
     from stream_jobs.jobs.loader import load_job
 
     letter_filter = parse_selection(arguments)
-    if arguments.jobs and not arguments.dry_run:
-        check_first_host(Path(arguments.dir or DIRECTORY), "edgewater dead-letters replay --jobs")
-    loaded = [load_job(file, read_project_timezone(arguments.config), with_version=True) for file in arguments.jobs]
+    timezone = read_project_timezone(arguments.config)
+    if arguments.jobs:
+        _check_host(arguments)
+    given_jobs = [load_job(file, timezone, with_version=True) for file in arguments.jobs]
+
     with open_selected_commits(arguments) as commits:
         snapshot = commits.snapshot()
-        # Dead letters and positions have the job's id, which is its name before any renaming.
-        jobs = {find_job_id(list_entries(snapshot), job.name) or job.name: job for job in loaded}
         if arguments.ids:
             ids = dict.fromkeys(arguments.ids)
             letters = [_strip_payload(get_dead_letter(snapshot, letter_id)) for letter_id in ids]
@@ -94,21 +97,59 @@ def _run_replay(arguments: argparse.Namespace) -> int:
         else:
             letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
             letters.reverse()
+
+        jobs = _index_jobs(snapshot, [*given_jobs, *_load_project_jobs(arguments, commits, letters, given_jobs)])
         messages = [letter for letter in letters if not is_of_stateful_step(letter)]
         rows_by_job: dict[str, list[Mapping[str, Any]]] = {}
         for letter in filter(is_of_stateful_step, letters):
             rows_by_job.setdefault(letter["job"], []).append(letter)
+
         # Messages come first, because their rows may be input of the steps that are rerun.
         outcome = _replay_messages(arguments, commits, jobs, messages)
         has_new_rows = outcome.written > 0
         for job_id, rows in rows_by_job.items():
             outcome.add(_rerun_failed_rows(arguments, commits, job_id, jobs.get(job_id), rows))
+
         _print_outcome(outcome, dry_run=arguments.dry_run)
         if total > len(letters):
             print(f"(only the newest {len(letters):,} of {total:,} were selected; raise --limit, or run it again)")
         if has_new_rows:
             _warn_about_stale_jobs(commits.list_positions(), [load_job().name, *jobs], messages)
     return 1 if outcome.left else 0
+
+
+def _check_host(arguments: argparse.Namespace) -> None:
+    if not arguments.dry_run:
+        check_first_host(Path(arguments.dir or DIRECTORY), "edgewater dead-letters replay")
+
+
+def _index_jobs(snapshot: InternalSnapshot, jobs: Sequence[Job]) -> dict[str, Job]:
+    """Return the jobs by their ids, which dead letters and positions have. An id is the name before any renaming."""
+    from lake.derived.catalog_listing import list_entries
+    from lake.snapshots.catalog import find_job_id
+
+    entries = list_entries(snapshot)
+    return {find_job_id(entries, job.name) or job.name: job for job in jobs}
+
+
+def _load_project_jobs(
+    arguments: argparse.Namespace, commits: Commits, letters: Sequence[Mapping[str, Any]], given_jobs: Sequence[Job]
+) -> list[Job]:
+    """Return the project's jobs that `letters` need besides `given_jobs`."""
+    from stream_jobs.dead_letters.project_jobs import find_needed_jobs, load_project_jobs
+
+    names = find_needed_jobs(commits.snapshot(), commits.list_positions(), letters)
+    names -= {job.name for job in given_jobs}
+    if not names:
+        return []
+
+    settings_file = arguments.config
+    if not read_project_files(settings_file):  # --config may name a file that has only a mapping.
+        settings_file = find_settings_file(None, arguments.dir)
+    jobs = load_project_jobs(settings_file, names)
+    if jobs:
+        _check_host(arguments)
+    return jobs
 
 
 def _replay_messages(
@@ -175,16 +216,28 @@ def _rerun_failed_rows(
 
     plan = plan_reruns(commits.snapshot(merged=False), job_id, loaded, letters)
     outcome = ReplayOutcome(left=plan.left)
-    if loaded is None or not plan.reruns:
+    if loaded is None:
         return outcome
-    if not arguments.dry_run:
-        register_changed_steps(commits, loaded)
+
+    step_names = {step.tables[0]: step.name for step in loaded.stateful_steps}
     for rerun in plan.reruns:
-        job = copy.copy(loaded)
-        job.stateful_steps = [step for step in job.stateful_steps if step.tables[0] == rerun.step]
-        print(f"rerunning step {job.stateful_steps[0].name} of job {job.name}")
-        journal = locate_journal(Path(arguments.dir or DIRECTORY), f"{job.name}-{rerun.step}")
-        changes = rerun_steps(commits, job, journal, rerun.since, is_preview=arguments.dry_run)
+        print(f"rerunning step {step_names[rerun.step]} of job {loaded.name}", flush=True)
+        options = RerunOptions(
+            directory=Path(arguments.dir or DIRECTORY),
+            since=rerun.since,
+            is_preview=arguments.dry_run,
+            accepts_failures=arguments.accept_failures,
+            only_step=rerun.step,
+        )
+        result = rerun_steps(commits, loaded, options)
+        if result.remedy:
+            if not arguments.dry_run:
+                print(f"nothing was replaced; {result.remedy}", file=sys.stderr)
+            reason = f"the rerun of step {step_names[rerun.step]} is refused, because it would cost stored results"
+            outcome.left += [(letter_id, reason) for letter_id in rerun.ids]
+            continue
+
+        changes = result.letters
         outcome.written += len(changes.cleared)
         outcome.left += [(letter_id, FROZEN_REASON) for letter_id in rerun.ids if letter_id in changes.frozen]
         outcome.left += [(format_step_letter_id(rerun.step, row["payload"]), row["reason"]) for row in changes.failing]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import copy
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -31,10 +33,28 @@ if TYPE_CHECKING:
     from stream_jobs.engine.steps.results import Difference
     from stream_jobs.jobs.job import Job
 
-__all__ = ["add_rerun_command", "locate_journal", "register_changed_steps", "rerun_steps"]
+__all__ = ["RerunOptions", "RerunOutcome", "add_accept_failures_option", "add_rerun_command", "rerun_steps"]
 
 _DIFF_ROWS_MAX = 20
 _BAR_CHARACTERS = 30
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RerunOptions:
+    directory: Path
+    """The folder for the journal."""
+    since: datetime | None
+    is_preview: bool
+    accepts_failures: bool
+    only_step: str | None = None
+    """The id of the step to rerun, or None for all of the job's stateful steps."""
+
+
+@dataclass(frozen=True, slots=True)
+class RerunOutcome:
+    letters: LetterChanges
+    remedy: str = ""
+    """What the user can do if the rerun is refused, or would be. It is "" otherwise."""
 
 
 def add_rerun_command(commands: Any, directory: str) -> None:
@@ -52,10 +72,14 @@ def add_rerun_command(commands: Any, directory: str) -> None:
     add_lake_option(rerun, directory)
     rerun.add_argument("--from", dest="since", metavar="TIME", help="keep earlier results; a date means midnight UTC")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
-    rerun.add_argument(
+    add_accept_failures_option(rerun)
+    rerun.set_defaults(run=_run_backfill)
+
+
+def add_accept_failures_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
         "--accept-failures", action="store_true", help="replace the results even if newly failing rows lose theirs"
     )
-    rerun.set_defaults(run=_run_backfill)
 
 
 def _run_backfill(arguments: argparse.Namespace) -> int:
@@ -78,8 +102,15 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     if arguments.since is not None:
         since = parse_deletion_time(arguments.since, datetime.now(UTC), "--from", find_local_zone(arguments.dir))
 
+    options = RerunOptions(
+        directory=arguments.dir, since=since, is_preview=arguments.diff, accepts_failures=arguments.accept_failures
+    )
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
-        letters = _judge_and_replace(lake, job, since, arguments)
+        outcome = rerun_steps(lake, job, options)
+    if outcome.remedy and not arguments.diff:
+        raise StopError(f"nothing was replaced; {outcome.remedy}")
+
+    letters = outcome.letters
     if letters.cleared:
         verb = "would be cleared" if arguments.diff else "cleared"
         print(f"{count_of(len(letters.cleared), 'dead letter')} {verb}")
@@ -94,59 +125,72 @@ def _run_backfill(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _judge_and_replace(lake: Commits, job: Job, since: datetime | None, arguments: argparse.Namespace) -> LetterChanges:
-    """Try the job before it is registered, so that a refusal leaves the running job as it is."""
-    journal = locate_journal(arguments.dir, job.name)
+def rerun_steps(lake: Commits, job: Job, options: RerunOptions) -> RerunOutcome:
+    """Rerun the stateful steps of `job`, and print how their results change.
+
+    The job is tried before it is registered, so that a refusal leaves the running job as it is.
+    """
+    from stream_jobs.engine.steps.rerun import LetterChanges
+
+    selected = _select_steps(job, options.only_step)
+    journal = _locate_journal(job, options)
     registration = _plan_changed_steps(lake, job)
-    for table in _list_edited_inputs(lake.snapshot(held=False, merged=False), job):
+    for table in _list_edited_inputs(lake.snapshot(held=False, merged=False), selected):
         print(f"note: the rows of {table} are still those of its earlier query, until the job starts", file=sys.stderr)
 
-    trial = _compute(lake, job, journal, since, None if registration is None else registration.entries)
-    _judge(trial, lake, job, arguments)
+    trial = _compute(lake, selected, journal, options.since, None if registration is None else registration.entries)
+    remedy = _judge(trial, lake, job, options)
 
     backfill = trial
-    if registration is not None and not arguments.diff:
-        register_changed_steps(lake, job)
+    if registration is not None and not (remedy or options.is_preview):
+        _register_changed_steps(lake, job)
         if registration.edits:
             journal.unlink()  # The trial has not seen the tables and states that were dropped or migrated.
-        backfill = _compute(lake, job, journal, since, follows_trial=True)
+        backfill = _compute(lake, selected, journal, options.since, follows_trial=True)
         if not backfill.is_resumed:
             trial = backfill
-            _judge(trial, lake, job, arguments)
+            remedy = _judge(trial, lake, job, options)
+
+    if remedy and not options.is_preview:
+        # Resuming would repeat the failures even after their cause, such as a bad row or an outage, is gone.
+        journal.unlink()
+        return RerunOutcome(LetterChanges(), remedy)
 
     _print_changes(trial)
-    for table, columns in trial.list_empty_columns().items():
-        for column in columns:
-            print(f"{table}: column {escape_text(column)} stays in the table, but is empty in all new results")
-
     letters = trial.compare_letters()
-    _finish(backfill, journal, is_preview=arguments.diff)
-    return letters
+    if not options.is_preview:
+        print(f"replaced in transaction {backfill.commit()}")
+    journal.unlink()
+    return RerunOutcome(letters, remedy)
 
 
-def _judge(trial: Rerun, lake: Commits, job: Job, arguments: argparse.Namespace) -> None:
-    """Raise StopError if failures that the user has not accepted would cost stored results. A preview only warns."""
+def _select_steps(job: Job, only_step: str | None) -> Job:
+    if only_step is None:
+        return job
+    selected = copy.copy(job)
+    selected.stateful_steps = [step for step in job.stateful_steps if step.tables[0] == only_step]
+    return selected
+
+
+def _judge(trial: Rerun, lake: Commits, job: Job, options: RerunOptions) -> str:
+    """Print the failures that would cost stored results, unless the user accepts them, and return the remedy or ""."""
     from stream_jobs.cli.rerun_refusal import can_recompute, describe_losses, describe_remedy
     from stream_jobs.engine.steps.rerun_losses import can_accept
 
     losses = [*trial.find_losses()]
-    if not losses or (arguments.accept_failures and can_accept(losses)):
-        return
+    if not losses or (options.accepts_failures and can_accept(losses)):
+        return ""
 
     print("\n".join(describe_losses(losses)), file=sys.stderr)
-    may_delete = not arguments.since and can_recompute(lake.snapshot(merged=False), job)
+    may_delete = options.since is None and can_recompute(lake.snapshot(merged=False), job)
     remedy = describe_remedy(losses, job.name, may_delete=may_delete)
-    if arguments.diff:
+    if options.is_preview:
         print(f"warning: this rerun would be refused; {remedy}", file=sys.stderr)
-        return
-
-    # Resuming would repeat the failures even after their cause, such as a bad row or an outage, is gone.
-    locate_journal(arguments.dir, job.name).unlink()
-    raise StopError(f"nothing was replaced; {remedy}")
+    return remedy
 
 
 def _plan_changed_steps(lake: Commits, job: Job) -> CatalogChange | None:
-    """Return what `register_changed_steps()` would commit. Raise StopError if it is refused, or cannot be tried."""
+    """Return what `_register_changed_steps()` would commit. Raise StopError if it is refused, or cannot be tried."""
     from lake.derived.catalog_listing import list_entries
     from lake.refresh.catalog_change import CatalogChange
     from stream_jobs.engine.registration import plan_registration
@@ -202,33 +246,18 @@ def _list_edited_inputs(snapshot: InternalSnapshot, job: Job) -> list[str]:
     return tables
 
 
-def locate_journal(directory: Path, name: str) -> Path:
+def _locate_journal(job: Job, options: RerunOptions) -> Path:
     """Return the path of a rerun's journal, which is in the current directory if the lake is not on a disk."""
-    return (directory if directory.is_dir() else Path()) / f"rerun-{name}.notes"
+    name = job.name if options.only_step is None else f"{job.name}-{options.only_step}"
+    return (options.directory if options.directory.is_dir() else Path()) / f"rerun-{name}.notes"
 
 
-def register_changed_steps(lake: Commits, job: Job) -> None:
+def _register_changed_steps(lake: Commits, job: Job) -> None:
     """Register `job`, if the lake has another definition of one of its stateful steps or of their views."""
     from stream_jobs.engine.registration import register_job
 
     if _list_changed_steps(lake.snapshot(), job):
         register_job(lake, job)
-
-
-def rerun_steps(
-    lake: Commits,
-    job: Job,
-    journal: Path,
-    since: datetime | None,
-    *,
-    is_preview: bool,
-) -> LetterChanges:
-    """Rerun the stateful steps of `job`, print how their results change, and return what happens to dead letters."""
-    backfill = _compute(lake, job, journal, since)
-    _print_changes(backfill)
-    letters = backfill.compare_letters()
-    _finish(backfill, journal, is_preview=is_preview)
-    return letters
 
 
 def _compute(
@@ -260,12 +289,9 @@ def _print_changes(backfill: Rerun) -> None:
     print("\n".join(line for change in backfill.iter_changes() for line in _format_diff(*change)) or "nothing changes")
     for step, horizon in backfill.find_frozen_ends().items():
         print(f"note: {describe_partial_change(f'step {step}', horizon)}", file=sys.stderr)
-
-
-def _finish(backfill: Rerun, journal: Path, *, is_preview: bool) -> None:
-    if not is_preview:
-        print(f"replaced in transaction {backfill.commit()}")
-    journal.unlink()
+    for table, columns in backfill.list_empty_columns().items():
+        for column in columns:
+            print(f"{table}: column {escape_text(column)} stays in the table, but is empty in all new results")
 
 
 def _count_input_rows(lake: Commits, job: Job, catalog: Sequence[CatalogEntry] | None) -> int:

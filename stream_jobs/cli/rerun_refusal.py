@@ -1,4 +1,4 @@
-"""Explain why `edgewater jobs rerun` keeps the stored results, and what the user can do."""
+"""Explain why a rerun keeps the stored results, and what the user can do."""
 
 from __future__ import annotations
 

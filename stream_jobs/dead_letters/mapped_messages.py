@@ -2,7 +2,8 @@
 
 Guarantees: each value of a letter is in the items or in a remaining letter. A whole message is treated as if it had
 just arrived, so what still cannot be stored remains as letters of its own. A letter for a part of a message gives all
-the values that it lists, or none. A letter stays while it has a row that its sender may not write.
+the values that it lists, or none. A letter stays while it has a row that its sender may not write, or whose time cannot
+be read.
 """
 
 from __future__ import annotations
@@ -89,6 +90,12 @@ def decode_letter(
         raise RejectError(f"mapping {mapping.name} now produces no rows for it")
     if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
         raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
+    if mapping.expects_times and any(item.time_received for item in items):
+        # The letter is the only copy of the true time.
+        raise RejectError(
+            f"mapping {mapping.name}: the field that `time` names is missing or cannot be read; correct `time` or set "
+            "`time_format`. To store the time of receipt instead, give --config a copy of the settings without `time`"
+        )
     return DecodedLetter(mapping, items, remaining)
 
 

@@ -415,9 +415,7 @@ class MappingMessageHandler:
         """Raise an alert, at most once an hour, if the user has named a time field and rows did not get its time."""
         rows = self.counts.times_of_receipt - self._reported_times_of_receipt
         now_s = self._clock.monotonic_s()
-        if not rows or now_s < self._time_alarm_at_s or self.mapping.preset or self.mapping.format == "influx":
-            return
-        if all(rule.time for rule in self.mapping.rules):
+        if rows and now_s >= self._time_alarm_at_s and self.mapping.expects_times:
             self._reported_times_of_receipt = self.counts.times_of_receipt
             self._time_alarm_at_s = now_s + _TIME_ALARM_INTERVAL_S
             self._alarm(

@@ -132,6 +132,11 @@ class Mapping:
         return ", ".join(self.topics)
 
     @property
+    def expects_times(self) -> bool:
+        """Whether the user has named a time for all messages, so that a row with the time of receipt is a mistake."""
+        return not self.preset and self.format != "influx" and all(rule.time for rule in self.rules)
+
+    @property
     def uses_mqtt(self) -> bool:
         return not (self.kafka or self.http_token)
 

@@ -20,7 +20,7 @@ def test_whole_rerun_equals_a_recomputation_and_a_refused_one_changes_nothing(se
     ("function", "old", "new", "error"),
     [
         ("_judge", "[*trial.find_losses()]", "[]", "wrong verdict 0"),
-        ("_judge_and_replace", "_plan_changed_steps", "register_changed_steps", "a refused rerun has changed"),
+        ("rerun_steps", "_plan_changed_steps", "_register_changed_steps", "a refused rerun has changed"),
     ],
 )
 def test_a_sabotage_of_the_verdict_is_noticed(function: str, old: str, new: str, error: str) -> None:

@@ -366,4 +366,7 @@ def test_concurrent_replays_write_each_dead_letter_once(world: World, monkeypatc
 def test_replay_requires_exactly_one_kind_of_selection(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     for options in ([], ["--all", "--job", "alerts"], ["edgewater.batches/0/0", "--all"]):
         assert world.replay(*options) == 1
-        assert "in one way: by id, with --device, --job and --since, or with --all" in capsys.readouterr().err
+        assert (
+            "in one way: by id, with --device, --job, --mapping, --other and --since, or with --all"
+            in capsys.readouterr().err
+        )

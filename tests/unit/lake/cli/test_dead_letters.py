@@ -84,7 +84,7 @@ def test_list_table_shows_first_lines_of_reasons_and_omits_empty_columns(
     assert "file.csv:17" in out
     assert "Traceback" not in out
     assert "\x1b" not in out
-    assert "(3 of 4; --limit, --since, --device and --job select others)" in out
+    assert "(3 of 4; --limit, --since, --device, --job and --mapping select others)" in out
     _run("list", "--dir", directory, "--device", "pi6")
     assert capsys.readouterr().out.splitlines()[0].split() == ["id", "time", "reason", "device", "place"]
     _run("list", "--dir", directory, "--device", "nobody")

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.stack.file_detection import detect_file_kinds
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import classify_files
+from stream_jobs.jobs.file_detection import detect_file_kinds
 
 FUNCTION = "from edgewater import every\n\n@every(1)\ndef boiler():\n    return 71.5\n"
 JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
