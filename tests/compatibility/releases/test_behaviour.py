@@ -12,6 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.compatibility.releases import behaviour_probes as probes
+from tests.compatibility.releases.replay_probes import probe_replays
 from tests.support.processes import ROOT
 from tests.support.services.released import released_program
 
@@ -71,6 +72,15 @@ INTENDED = {
         ),
         "retention: --lake is the variable's": Difference(
             ("keeps", "deletes", "keeps"), "`EDGEWATER_WORKER__LAKE` is not enough"
+        ),
+    },
+    probe_replays: {
+        "unreadable time": Difference(("exit 0, [1.0]", "exit 0, [1.0]", "exit 1, []"), "whose `time` cannot be read"),
+        "step of the project": Difference(
+            ("exit 0, []", "exit 0, []", "exit 0, [1.0]"), "also runs the project's jobs"
+        ),
+        "newly failing row": Difference(
+            ("exit 1, [-10.0]", "exit 1, [-10.0]", "exit 1, [10.0]"), "refuses like a rerun"
         ),
     },
     probes.probe_scans: {
