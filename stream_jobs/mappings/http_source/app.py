@@ -133,7 +133,10 @@ class HttpApp:
                 self._writes.check_log()
             if not self._may_write(mapping):
                 return _refer_to_owner()
-            write = self._writes.admit(mapping.name, topic, precision, body, query, mapping)
+            is_telegraf = headers.get(b"user-agent", "").startswith("Telegraf")
+            write = self._writes.admit(
+                mapping.name, topic, precision, body, query, mapping, is_from_telegraf=is_telegraf
+            )
             await self._wait_until_durable(write, disconnect)
         except RefusedRequestError as error:
             self._counters.record_refusal(mapping.name if mapping else "", client, error)
@@ -141,7 +144,7 @@ class HttpApp:
         except ConnectionAbortedError:
             return None
 
-        response = _report_result(write, mapping, headers.get(b"user-agent", ""))
+        response = _report_result(write, mapping)
         self._writes.mark_answered(write, response.status)
         if write.has_succeeded:
             self._counters.record_success(mapping.name)
@@ -236,10 +239,10 @@ def _parse_precision(parameters: Map[str, str]) -> str:
     return precision
 
 
-def _report_result(write: Write, mapping: Mapping, user_agent: str) -> Response:
+def _report_result(write: Write, mapping: Mapping) -> Response:
     if not write.rejected:
         return Response(204)
-    if write.is_retry and user_agent.startswith("Telegraf"):
+    if write.is_retry and write.is_from_telegraf:
         # Its `outputs.http` repeats a batch until that succeeds, so one bad line would hold back all later points.
         return Response(204)
 

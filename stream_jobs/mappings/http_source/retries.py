@@ -4,6 +4,9 @@ The rows of a failed attempt may still reach the log. Telegraf builds each retry
 requests are compared line by line. A line with a timestamp is recognized in any later request. A line without one, and
 a webhook's message, could be a new measurement, so they are recognized only in an identical request.
 
+A client that has received 400 knows the result, so what it sends next is new unless it has a time of its own.
+The memory outlasts edits of the mapping, or a rejected line would be stored both by its retry and by its replay.
+
 Guarantees: at least once. Rows are written twice only if the process exits before the answer, if the answer is lost on
 its way, or if the retry is not recognized or comes after the attempt was forgotten.
 
@@ -18,6 +21,7 @@ from collections import OrderedDict
 from itertools import repeat
 
 from edgewater.system.clock import Clock
+from stream_jobs.mappings.definition.rules import Mapping
 
 from .writes import Write
 
@@ -42,35 +46,39 @@ class RetryMemory:
         self._remembered_at_s: OrderedDict[Write, float] = OrderedDict()
         self._line_count = 0
 
-    def is_repeated(self, write: Write) -> bool:
-        """Return True if the write is identical to an earlier attempt, whose result it then shares. Call this first."""
+    def recognize(self, write: Write, mapping: Mapping) -> None:
+        """Set `is_duplicate` if an earlier attempt has all of the write's rows and dead letters. Call this first."""
         write.keys.append(write.digest)
         attempt = self._attempts.get((write.topic, write.precision), {}).get(write.digest)
         if attempt is None or attempt.has_succeeded:
-            return False
-        if attempt.answer.status and attempt.has_times_of_receipt:
-            # Some clients retry after a partial write too. But rows without a time of their own are then new.
-            return False
+            return
 
+        write.is_retry = write.is_from_telegraf
+        if attempt.answer.status and not _is_duplicate_after_rejection(write, mapping):
+            return
+
+        write.is_duplicate = True
+        write.repeats_rejection = attempt.repeats_rejection or attempt.rejected > 0
         write.answer = attempt.answer
-        write.rejected = attempt.rejected
-        write.reasons = attempt.reasons
-        write.has_times_of_receipt = attempt.has_times_of_receipt
         _await_attempt(write, attempt)
-        return True
 
     def split_repeated(self, write: Write, lines: list[NumberedLine]) -> tuple[list[NumberedLine], list[NumberedLine]]:
         """Return the new lines and the repeated ones. The write then waits for the attempts that have the latter."""
+        if write.is_duplicate:
+            return [], lines
+
         keys = [hash(line) for _, line in lines]
         write.keys.fromlist(keys[: LINES_MAX - len(write.keys)])
-        attempts = self._attempts.get((write.topic, write.precision))
-        if attempts is None or attempts.keys().isdisjoint(keys):
+        attempts = self._attempts.get((write.topic, write.precision), {})
+        # An identical request also has the lines that were not remembered, for their number or the mapping's format.
+        identical = attempts.get(write.digest)
+        if not attempts or (identical is None and attempts.keys().isdisjoint(keys)):
             return lines, []
 
         new_lines = []
         repeated_lines = []
         for key, (number, line) in zip(keys, lines, strict=True):
-            attempt = attempts.get(key)
+            attempt = attempts.get(key, identical)
             if attempt is None or attempt.has_succeeded or not _has_timestamp(line):
                 new_lines.append((number, line))
             else:
@@ -108,6 +116,14 @@ class RetryMemory:
             if not is_full and remembered_at_s > cutoff_s:
                 return
             self.forget(oldest)
+
+
+def _is_duplicate_after_rejection(write: Write, mapping: Mapping) -> bool:
+    """Return True if the write is the same message as an identical one whose client has received 400."""
+    if mapping.format == "influx":
+        return False  # Its lines are compared one by one.
+    rule = mapping.rule_for(write.topic)
+    return write.is_from_telegraf or (rule is not None and bool(rule.time))
 
 
 def _has_timestamp(line: bytes) -> bool:

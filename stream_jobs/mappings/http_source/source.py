@@ -13,7 +13,6 @@ import functools
 import importlib.util
 import logging
 import math
-import operator
 import select
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -47,7 +46,6 @@ TURN_S = 0.01
 """Lines whose series are all new take many times longer than others."""
 _CHUNKS_PER_TURN = 4
 TOKEN_RELOAD_INTERVAL_S = 1.0
-_has_time_of_receipt = operator.attrgetter("time_received")
 _REPLACED_MARGIN_S = 600.0
 """How much longer than a body may take a replaced handler is kept, in case the HTTP thread is held up."""
 _REASONS_MAX = 5
@@ -204,8 +202,11 @@ class HttpSource(MappingSource):
 
     def _start_write(self, handler: MappingMessageHandler, write: Write) -> int:
         """Decode the write except for its lines, and return the number of bytes that this took."""
-        if self._retries[write.mapping].is_repeated(write):
+        self._retries[write.mapping].recognize(write, handler.mapping)
+        # The duplicate of a rejected attempt is decoded only for its answer, since the mapping may have been corrected.
+        if write.is_duplicate and not write.repeats_rejection:
             return 0
+
         if handler.mapping.format != "influx":
             self._decode_webhook(handler, write)
             return write.size
@@ -239,12 +240,15 @@ class HttpSource(MappingSource):
         except DecodeError as error:
             self._reject(handler, write, payload, str(error))
         else:
-            handler.counts.ignored += not items
+            handler.counts.ignored += not (items or write.is_duplicate)
             self._collect_message(handler, write, payload, items)
 
     def _collect_message(
         self, handler: MappingMessageHandler, write: Write, payload: bytes, items: list[DecodedItem]
     ) -> None:
+        if write.is_duplicate:
+            return
+
         self._collect(handler, write, items)
         if items:
             self._keep(write, handler.keep_left_out(write.topic, payload, items[0], write.received_us))
@@ -266,7 +270,8 @@ class HttpSource(MappingSource):
         reason = f"the query string is not stored: {reason}"
         if not write.body:  # Otherwise the body decides the answer, or its sender might repeat it.
             _note_rejection(write, reason)
-        self._keep(write, handler.reject(write.topic, write.query, reason, write.received_us))
+        if not write.is_duplicate:
+            self._keep(write, handler.reject(write.topic, write.query, reason, write.received_us))
 
     def _decode_next_lines(self, handler: MappingMessageHandler, write: Write) -> int:
         """Decode the next chunk of lines, and return its size."""
@@ -284,7 +289,8 @@ class HttpSource(MappingSource):
         new_lines, repeated_lines = self._retries[write.mapping].split_repeated(write, lines)
         if repeated_lines:
             self._find_errors(handler, write, repeated_lines)
-        self._decode_lines(handler, write, new_lines)
+        if new_lines:
+            self._decode_lines(handler, write, new_lines)
         return size
 
     def _decode_lines(self, handler: MappingMessageHandler, write: Write, lines: list[NumberedLine]) -> None:
@@ -303,7 +309,6 @@ class HttpSource(MappingSource):
 
     def _collect(self, handler: MappingMessageHandler, write: Write, items: list[DecodedItem]) -> None:
         handler.count_items(write.topic, write.body, items, write.received_us)
-        write.has_times_of_receipt |= any(map(_has_time_of_receipt, items))
         self._context.collector.add_all(handler.mapping, items, write.pending)
         for end in handler.end_values(write.topic, write.body, items, write.received_us):
             self._context.collector.add(handler.mapping, end, write.pending)
@@ -312,7 +317,8 @@ class HttpSource(MappingSource):
         self, handler: MappingMessageHandler, write: Write, payload: bytes, reason: str, count: int = 1
     ) -> None:
         _note_rejection(write, reason, count)
-        self._keep(write, handler.reject(write.topic, payload, reason, write.received_us))
+        if not write.is_duplicate:
+            self._keep(write, handler.reject(write.topic, payload, reason, write.received_us))
 
     def _keep(self, write: Write, dead_letter: bytes | None) -> None:
         if dead_letter is not None:

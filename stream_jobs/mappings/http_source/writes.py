@@ -48,6 +48,7 @@ class Write:
     durable: asyncio.Future[None]
     version: Mapping | None = None
     """The version of the mapping that has admitted the request."""
+    is_from_telegraf: bool = False
     digest: int = field(init=False)
     size: int = field(init=False)
     pending: PendingMessage = field(default_factory=lambda: PendingMessage(0, 0))
@@ -55,10 +56,13 @@ class Write:
     """The number of lines, or of whole messages, that cannot be read."""
     reasons: list[str] = field(default_factory=list)
     """The reasons for the first of them."""
-    has_times_of_receipt: bool = False
     keys: array[int] = field(default_factory=lambda: array("q"))
     """The digest and the hashes of the lines, by which `retries.py` remembers it."""
     is_retry: bool = False
+    is_duplicate: bool = False
+    """Whether an identical attempt has all of its rows and dead letters, so that it stores nothing."""
+    repeats_rejection: bool = False
+    """Whether it is a duplicate of an attempt that was rejected, at least in part."""
     awaited: set[Write] = field(default_factory=set)
     """The earlier attempts that have rows of this write, and were not durable when those were skipped."""
     is_durable: bool = False
@@ -138,7 +142,15 @@ class WriteQueue:
         self._bytes[mapping] -= size
 
     def admit(
-        self, mapping: str, topic: str, precision: str, body: bytes, query: bytes = b"", version: Mapping | None = None
+        self,
+        mapping: str,
+        topic: str,
+        precision: str,
+        body: bytes,
+        query: bytes = b"",
+        version: Mapping | None = None,
+        *,
+        is_from_telegraf: bool = False,
     ) -> Write:
         """Queue a request for the main loop. Raise RefusedRequestError if the service is stopping."""
         if self.is_closed:
@@ -147,7 +159,10 @@ class WriteQueue:
             self.note_progress()
 
         loop = asyncio.get_running_loop()
-        write = Write(mapping, topic, precision, body, query, self._clock.time_us(), loop.create_future(), version)
+        received_us = self._clock.time_us()
+        write = Write(
+            mapping, topic, precision, body, query, received_us, loop.create_future(), version, is_from_telegraf
+        )
         self._bytes[mapping] += write.size
         self._pending_count += 1
         self.admitted[mapping].append(write)
