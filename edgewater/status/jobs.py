@@ -12,6 +12,7 @@ from edgewater.text.plurals import count_of
 
 from .base import Count, Number, Status, Time
 from .conditions import Condition, make_warning
+from .dead_letters import DeadLetterCounts
 
 __all__ = [
     "STOPPED_JOB",
@@ -185,6 +186,8 @@ class WorkerStatus(TableHostStatus):
     catalog: CatalogJobs | None = None
     runner: RunnerEntry | None = None
     project: ProjectDifference | None = None
+    stored_dead_letters: DeadLetterCounts | None = None
+    """The default job counts those of the whole lake. `dead_letters` counts what this process has added."""
 
     def find_problems(self, part: str) -> Iterator[Condition]:
         yield from super().find_problems(part)

@@ -20,6 +20,7 @@ from edgewater.status.services import ControllerStatus, DeploymentProblem, UpSta
 from edgewater.status.unread_topics import TOPICS_MAX, UnreadTopicEntry
 
 from .alarm_summary import find_alarm_status, list_failing_receivers
+from .dead_letter_warnings import list_dead_letter_warnings
 from .device_stats import collect_device_stats
 from .device_warnings import list_drop_warnings, list_grace_warnings, list_stuck_call_warnings
 from .host_problems import add_host_problems
@@ -115,7 +116,8 @@ def find_server_conditions(now: StackObservation, document: StatusReport) -> lis
 
     conditions += find_disk_warnings(now, document["processes"])
     conditions += [warning for warning in collect_warnings(now) if not is_outdated_stop(warning, document)]
-    return add_host_problems(now, conditions) + list_grace_warnings(now, document["devices"])
+    conditions = add_host_problems(now, conditions) + list_dead_letter_warnings(now)
+    return conditions + list_grace_warnings(now, document["devices"])
 
 
 def _add_condition(document: StatusReport, condition: Condition) -> None:

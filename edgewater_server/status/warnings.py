@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator, Mapping
 
 import msgspec
@@ -15,12 +17,15 @@ from edgewater.status.services import LowDiskEntry, UpStatus
 from stream_jobs.cluster_hosts import qualify_name
 from stream_jobs.kafka_connection import format_unreported_warning
 
+from .command_options import find_directory_options
 from .disk_space import list_low_disks
 from .observation import StackObservation
 from .report_types import ProcessStatus
 from .service_health import find_full_status_disk
 
 __all__ = ["collect_warnings", "find_disk_warnings"]
+
+_RESEND_COMMAND = re.compile(r"`(edgewater alarms resend [^`]*)`")
 
 
 def collect_warnings(observation: StackObservation) -> list[Condition]:
@@ -35,8 +40,16 @@ def collect_warnings(observation: StackObservation) -> list[Condition]:
         if observation.get_remote_service(service) is not None or observation.get_running_up() is not None:
             status.sharing_problem = None  # Its status has arrived after all, or `_find_sharing_note` covers it.
         for warning in status.find_warnings(service):
-            warnings.setdefault(warning.display_key, status.add_start(warning))
+            warnings.setdefault(warning.display_key, _complete_commands(status.add_start(warning), observation))
     return [*warnings.values(), *_find_log_warnings(observation, files), *_find_sharing_note(observation, files)]
+
+
+def _complete_commands(warning: Condition, observation: StackObservation) -> Condition:
+    """Add `--dir` to the commands for refused exports. Only the reader knows whether they need it."""
+    if warning.kind != "export" or not (options := find_directory_options(observation)):
+        return warning
+    text = _RESEND_COMMAND.sub(lambda match: f"`{match[1]} {shlex.join(options)}`", warning.text)
+    return msgspec.structs.replace(warning, text=text)
 
 
 def _find_sharing_note(observation: StackObservation, files: Mapping[str, Status]) -> Iterator[Condition]:

@@ -353,11 +353,11 @@ class _WorkerProcess:
     def _build_components(self) -> tuple[WorkerService, FaustSource, _ErrorRecordingSink]:
         from lake.tables.staging import PositionUpdate
         from lake.user_transactions.guard import AppendGuard
-        from stream_jobs.hosting.launcher import EngineLauncher
         from stream_jobs.hosting.stopped_jobs import StoppedJobWatch
         from stream_jobs.project.lake_digests import ProjectWatch
         from stream_jobs.worker.consuming.faust_source import FaustSource
         from stream_jobs.worker.reporting.clock_step_watch import ClockStepWatch
+        from stream_jobs.worker.reporting.dead_letter_watch import DeadLetterWatch
         from stream_jobs.worker.reporting.job_names import JobNameWatch
         from stream_jobs.worker.reporting.view_watch import ViewWatch
         from stream_jobs.worker.service import WorkerService
@@ -392,6 +392,7 @@ class _WorkerProcess:
         def report(fields: Mapping[str, Any]) -> None:
             fields = {**fields, **names.fields(), "job": job.name, "processes": job.processes}
             fields["project"] = project.find_difference() if job.is_default else None
+            fields["stored_dead_letters"] = dead_letters.counts
             fields["notices"] = service.writer.odd_cells.list_notices() + views.list_notices(fields["warnings"] or ())
             fields["notices"] += service.writer.catch_up.list_notices(job.name) + stopped_jobs.notices
             if job.is_default:
@@ -405,7 +406,7 @@ class _WorkerProcess:
                 fields["retention_s"] = self._retention_s
             self._status.write(WorkerStatus(**fields | {"stalled": fields["stalled"] or _describe_stall()}))
 
-        views, project = ViewWatch(commits), ProjectWatch(commits)
+        views, project, dead_letters = ViewWatch(commits), ProjectWatch(commits), DeadLetterWatch(commits)
         clock_watch = ClockStepWatch(commits, settings.run_dir)
         maintenance = engine = None
         check_group(settings, self._job_id)
@@ -428,16 +429,21 @@ class _WorkerProcess:
             maintenance = self._start_maintenance(commits, source, group_lake, project, service.raise_alert)
 
         if job.is_default:
-            for watch in (views, stopped_jobs, clock_watch, project, self._make_copier(commits, service)):
+            for watch in (views, dead_letters, stopped_jobs, clock_watch, project, self._make_copier(commits, service)):
                 watch.start()
                 self._closers.append(watch.close)
-            launcher = EngineLauncher(settings, commits, lambda: source.slots)
-            self._closers.insert(0, launcher.stop)
-            self._last_closers.append(launcher.close)
+            self._launch_engine(commits, source)
         elif job.reads_from_lake:
             engine = _start_job_engine(commits, settings, job, self._job_id)
             self._last_closers.append(engine.close)
         return service, source, sink
+
+    def _launch_engine(self, commits: Commits, source: FaustSource) -> None:
+        from stream_jobs.hosting.launcher import EngineLauncher
+
+        launcher = EngineLauncher(self._settings, commits, lambda: source.slots)
+        self._closers.insert(0, launcher.stop)
+        self._last_closers.append(launcher.close)
 
     def _make_copier(self, commits: Commits, service: WorkerService) -> TombstoneCopier:
         from stream_jobs.hosting.tombstone_copier import TombstoneCopier

@@ -85,6 +85,10 @@ def suspended(*services: str) -> list[Failure]:
     ]
 
 
+MISSING_RESULTS = Failure(
+    "", switch("share"), "warning: job flow has .* dead letters", sample("warning", "job", "flow")
+)
+
 # The failures in one list follow each other. The lists of a round run at the same time.
 # fmt: off
 ROUNDS = {
@@ -187,6 +191,12 @@ def run_round(plant: Plant, sequences: list[list[Failure]], surfaces: Iterable[s
                     follower.send(findings)
                 except StopIteration:
                     followers.remove(follower)
+
+    if any(failure.row == "a step fails for some rows" for failures in sequences for failure in failures):
+        # The steps have recovered, but their results are still missing.
+        findings = read_findings(plant.directory)
+        assert MISSING_RESULTS.count_surfaces(findings) == len(findings), findings
+        plant.discard_dead_letters("flow")
     wait_until_quiet(plant.directory)
 
 

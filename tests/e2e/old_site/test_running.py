@@ -21,10 +21,11 @@ def running(site, tmp_path_factory):
 
 
 def test_status_has_every_job_and_no_problem(running):
+    until(lambda: "warning: mapping rooms has 1 dead letter" in running.run("status").stdout, what="the dead letter")
     output = running.run("status").stdout
     assert all(f"worker-{file.removesuffix('.py')} " in output for file in JOB_FILES)
     assert "alarms: 3 rules, 1 open" in output
-    assert "warning" not in output
+    assert output.count("warning: ") == 1
 
 
 def test_logs_have_no_complaint_about_the_age_of_the_lake(running):

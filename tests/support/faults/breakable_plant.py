@@ -199,6 +199,10 @@ class Plant:
             self._start_agent(device, self._write(f"{device}.py", text))
         self._wait_for_agents()
 
+    def discard_dead_letters(self, job: str) -> None:
+        done = run(edgewater("dead-letters", "discard", "--job", job, "--dir", self.directory, "--yes"))
+        assert done.returncode == 0, done.stderr
+
     def _write(self, name: str, text: str) -> str:
         path = self._folder / name
         path.write_text(PRELUDE.format(switches=str(self._folder)) + text)

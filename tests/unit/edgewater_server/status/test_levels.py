@@ -167,3 +167,14 @@ def test_overview_follows_the_services_while_the_lake_hangs(tmp_path: Path, monk
     finally:
         answered.set()
         reader.join()
+
+
+@pytest.mark.parametrize(
+    ("ready", "waiting_for", "problem"),
+    [
+        (True, "alarm 'far': no column km", "alarms runs, but has a problem: alarm 'far': no column km"),
+        (False, "the lake: disk full", "alarms does not work: waits for the lake: disk full"),
+    ],
+)
+def test_alarm_service_is_said_not_to_work_only_if_no_rule_runs(ready: bool, waiting_for: str, problem: str) -> None:
+    assert report(alarms={"state": "waiting", "ready": ready, "waiting_for": waiting_for})["problems"] == [problem]
