@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from pathlib import Path
 
 from edgewater.errors import EdgewaterError
-from edgewater.settings.secret_references import SECRET_PREFIXES, resolve_secret
+from edgewater.settings.secret_references import SECRET_PREFIXES, locate_secret_file, resolve_secret
 from edgewater.settings.toml_file import TomlFile
 
 __all__ = ["find_absent_secrets", "is_special_file"]
@@ -19,11 +18,12 @@ _MESSAGE_KEYS = ("json", "text", "over", "on", "off", "send")
 
 def find_absent_secrets(document: TomlFile) -> Iterator[tuple[str, str]]:
     """Yield the `file:line` of each secret that cannot be read, and the reason."""
+    folder = str(document.path.parent.absolute())
     for table in _TABLES_WITH_SECRETS:
         for keys, reference in _find_secret_references(document.tables.get(table), (table,)):
             try:
-                if not is_special_file(reference):
-                    resolve_secret(reference, "mapping" if table == "mappings" else "alarms")
+                if not is_special_file(reference, folder):
+                    resolve_secret(reference, folder, "mapping" if table == "mappings" else "alarms")
             except EdgewaterError as error:
                 yield document.location(*keys), str(error)
 
@@ -40,8 +40,10 @@ def _find_secret_references(value: object, keys: tuple[str | int, ...]) -> Itera
                 yield from _find_secret_references(item, (*keys, key))
 
 
-def is_special_file(reference: str) -> bool:
+def is_special_file(reference: str, folder: str) -> bool:
     """Return True for a pipe or a device. Reading one may block, or take the secret from the service."""
     kind, _, location = reference.partition(":")
-    path = Path(os.path.expanduser(location))
-    return kind == "file" and os.path.exists(path) and not (path.is_file() or path.is_dir())
+    if kind != "file":
+        return False
+    path = locate_secret_file(location, folder)
+    return os.path.exists(path) and not (path.is_file() or path.is_dir())

@@ -241,7 +241,7 @@ class Receiver:
     mail: Mapping[str, str] = field(default_factory=dict)
     """For a mail receiver, the section `[mail]`, and the `timezone` and `console_url` for the mail's text."""
     folder: str = ""
-    """For a Python receiver, the folder of the settings file."""
+    """The folder of the settings file, for secrets and for the file of a Python receiver."""
     function: Any = field(default=None, compare=False)
     """For a Python receiver, the loaded function."""
 

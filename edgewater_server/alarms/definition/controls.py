@@ -47,6 +47,8 @@ class Control:
     ca_file: str = ""
     identity: str = ""
     """The folder of a client certificate, for the broker or the HTTP gateway."""
+    folder: str = ""
+    """With `server`, the folder of the settings file, for secrets."""
     on: Any = None
     off: Any = None
     send: Any = None
@@ -87,6 +89,7 @@ class Control:
             password=self.password,
             ca_file=self.ca_file,
             identity=self.identity,
+            folder=self.folder,
         )
 
     def matches(self, device: str) -> bool:

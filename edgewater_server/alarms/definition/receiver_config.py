@@ -71,6 +71,7 @@ class ReceiverParser:
         self.address_errors: list[str] = []
         self._top = top
         self._folder = folder
+        self._absolute_folder = str(folder.absolute())
         self._mail_context = mail_context
         self._parse_schedule = parse_schedule
         self._exported = {name for table in top.tables("results", tuple(RESULT_KEYS)) for name in table.texts("to")}
@@ -111,7 +112,7 @@ class ReceiverParser:
             for key in _TLS_KEYS:
                 if key in table and not address.tls:
                     table.fail(f"{key} needs TLS; write mqtts://", key)
-        return self._parse_login(table)
+        return {"folder": self._absolute_folder, **self._parse_login(table)}
 
     @contextmanager
     def _checking_address(self) -> Iterator[None]:
@@ -149,6 +150,7 @@ class ReceiverParser:
             "keep_s": parse_seconds(table, "keep") or 86_400.0,
             "built_in": table.flag("built_in") if "built_in" in table else selector is None,
             "selector": selector,
+            "folder": self._absolute_folder,
         }
 
         parsers: dict[str, Callable[[], dict[str, Any]]] = {
@@ -221,7 +223,7 @@ class ReceiverParser:
             function = getattr(load_module(self._folder / file), name, None)
         if not callable(function):
             table.fail(f"{file} has no function {name}", "python")
-        return {"folder": str(self._folder.absolute()), "function": function}
+        return {"function": function}
 
     def _parse_login(self, table: TomlTable) -> dict[str, Any]:
         password = _parse_secret_reference(table, "password")

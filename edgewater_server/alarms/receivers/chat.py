@@ -40,7 +40,7 @@ _ESCAPED = frozenset(string.punctuation + "\n")
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Send all messages as one text."""
-    services = load_services(receiver.places[0])
+    services = load_services(receiver.places[0], receiver.folder)
     size_max = min(_BYTES_MAX, *(service.body_maxlen or _BYTES_MAX for service in services))
     lines_max = min(service.body_max_line_count or _BYTES_MAX for service in services)
     is_escaped = any(service.notify_format != "text" for service in services)
@@ -61,8 +61,8 @@ def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outco
         yield SENT if index in included else COUNTED
 
 
-def load_services(reference: str) -> Apprise:
-    """Return the services of a URL or of a reference to a secret one. This sends nothing."""
+def load_services(reference: str, folder: str) -> Apprise:
+    """Return the services of a URL or of a reference to a secret one (see `resolve_secret()`). This sends nothing."""
     try:
         import apprise  # an optional dependency
     except ModuleNotFoundError:
@@ -73,7 +73,7 @@ def load_services(reference: str) -> Apprise:
         # With a limit, apprise 2 sends from one pool for all receivers, and goes on after it has reported a failure.
         options["service_timeout"] = 0
 
-    url = resolve_secret(reference)
+    url = resolve_secret(reference, folder)
     services = apprise.Apprise(asset=apprise.AppriseAsset(**options))
     with capture_failures():  # Its complaints would quote the URL.
         if not services.add(url):

@@ -82,14 +82,14 @@ class _ReceiverConnection(KafkaConnection):
 def connect(receiver: Receiver) -> Any:
     """Return a producer for the receiver's Kafka. Raise StopError with the cause if that fails."""
     wait_ms = int(TIMEOUT_S * 1000)
-    servers = resolve_secret(receiver.server)
+    servers = resolve_secret(receiver.server, receiver.folder)
     connection = _ReceiverConnection(
         receiver=receiver,
         bootstrap_servers=servers,
         security_protocol=("SASL_" if receiver.user else "") + ("SSL" if receiver.tls else "PLAINTEXT"),
         sasl_mechanism=receiver.sasl,
-        sasl_username=resolve_secret(receiver.user),
-        sasl_password=resolve_secret(receiver.password),
+        sasl_username=resolve_secret(receiver.user, receiver.folder),
+        sasl_password=resolve_secret(receiver.password, receiver.folder),
         identity=receiver.identity,
         ca_file="" if receiver.identity else receiver.ca_file,
     )

@@ -64,7 +64,7 @@ class _TlsClient(_Client, smtplib.SMTP_SSL):
 @contextlib.contextmanager
 def connect(receiver: Receiver) -> Iterator[smtplib.SMTP]:
     """Connect to the mail server of `receiver`, and log in if it has a user."""
-    url = resolve_secret(receiver.mail["server"])
+    url = resolve_secret(receiver.mail["server"], receiver.folder)
     server = parse_mail_server(url)
     user, password = _read_login(receiver)
     # Verify the server's certificate before sending it a password. Without a password, unverified encryption is better
@@ -92,11 +92,11 @@ def _open(server: MailServer, context: ssl.SSLContext | None) -> _Client:
 
 def _read_login(receiver: Receiver) -> tuple[str, str]:
     """Return the user and the password, which are empty if no login is needed."""
-    server = parse_mail_server(resolve_secret(receiver.mail["server"]))
-    user = resolve_secret(receiver.mail.get("user", "")) or server.user
+    server = parse_mail_server(resolve_secret(receiver.mail["server"], receiver.folder))
+    user = resolve_secret(receiver.mail.get("user", ""), receiver.folder) or server.user
     if not user:
         return "", ""
-    return user, resolve_secret(receiver.mail.get("password", "")) or server.password
+    return user, resolve_secret(receiver.mail.get("password", ""), receiver.folder) or server.password
 
 
 def _log_in(client: _Client, user: str, password: str) -> None:

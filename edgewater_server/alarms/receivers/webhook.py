@@ -53,9 +53,9 @@ logging.getLogger("urllib3").setLevel(logging.CRITICAL)  # It would log the URLs
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """POST each message, over one connection if the server allows that."""
-    address = parse_web_address(resolve_secret(receiver.places[0]))
+    address = parse_web_address(resolve_secret(receiver.places[0], receiver.folder))
     headers = _build_headers(receiver, address)
-    key = _decode_key(resolve_secret(receiver.secret))
+    key = _decode_key(resolve_secret(receiver.secret, receiver.folder))
 
     with _create_pool(receiver, address) as pool:
         for message in messages:
@@ -125,7 +125,7 @@ def _build_headers(receiver: Receiver, address: WebAddress) -> urllib3.HTTPHeade
     if address.credentials:
         headers["Authorization"] = _format_basic_login(address)
     for name, reference in receiver.headers.items():
-        headers[name] = value = resolve_secret(reference).strip()
+        headers[name] = value = resolve_secret(reference, receiver.folder).strip()
         if not (value.isascii() and value.isprintable()):
             raise StopError(f"the header {name} may contain only printable ASCII characters")
     return headers

@@ -77,7 +77,7 @@ def load_mappings(file: Path) -> tuple[Mapping, ...]:
 
 
 def parse_mappings(file: Path, text: str) -> tuple[Mapping, ...]:
-    """Parse the mappings in `text` as `load_mappings()` does. `file` is used only in error messages."""
+    """Parse the mappings in `text` as `load_mappings()` does. `file` is not read."""
     try:
         tables = tomllib.loads(text)
     except (ValueError, RecursionError) as error:  # TOMLDecodeError, and numbers longer than Python reads
@@ -105,14 +105,14 @@ def parse_document(document: TomlFile, *, allow_empty: bool = False) -> tuple[Ma
     for number, values in enumerate(tables):
         with skip_on_error():
             table = TomlTable(document, values, None, "mappings", number)
-            mapping = _parse_mapping(table)
+            mapping = _parse_mapping(table, file.parent)
             if mapping.name in mappings:
                 table.fail(f"the name {mapping.name} is taken by the mapping at {mappings[mapping.name].place}", "name")
             mappings[mapping.name] = mapping
     return tuple(mappings.values())
 
 
-def _parse_mapping(table: TomlTable) -> Mapping:
+def _parse_mapping(table: TomlTable, folder: Path) -> Mapping:
     http_token = parse_http_token(table)
     check_keys(table)
     name = table.values.get("name")
@@ -164,6 +164,7 @@ def _parse_mapping(table: TomlTable) -> Mapping:
         source=parse_source(table),
         topic_in_key=topic_in_key,
         http_token=http_token,
+        folder=str(folder.absolute()) if http_token else "",
         stream=stream,
         preset=preset_name,
         format=payload_format,

@@ -103,6 +103,8 @@ class Mapping:
     """Whether a record's key is the MQTT topic of its message."""
     http_token: str = ""
     """Where the token is, as `env:NAME` or `file:PATH`, if the mapping takes HTTP requests instead of MQTT."""
+    folder: str = ""
+    """With `http_token`, the folder of the settings file, which may have the token's file."""
     stream: str = READINGS
     preset: str = ""
     format: str = "json"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import os
 import ssl
 from collections.abc import Iterator, Sequence
 from collections.abc import Mapping as Map
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from edgewater.errors import SettingsError, StopError, quote_value
-from edgewater.settings.secret_references import resolve_secret
+from edgewater.settings.secret_references import locate_secret_file, resolve_secret
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.network.trusted_proxies import parse_peer_address, parse_trusted_proxies
 from edgewater.tls.identity import public_server_context
@@ -149,14 +150,14 @@ def _index_tokens(mapping: Mapping, texts: list[str], admitted_tokens: Map[bytes
 def _has_token_file(mapping: Mapping) -> bool:
     """Return False for a variable, which cannot change, and for a pipe, which can be read only once."""
     kind, _, location = mapping.http_token.partition(":")
-    return kind == "file" and Path(location).expanduser().is_file()
+    return kind == "file" and os.path.isfile(locate_secret_file(location, mapping.folder))
 
 
 def _read_tokens(mapping: Mapping) -> list[str]:
     """Return one token for each line, so that senders can change to a new one while the old one still works."""
     subject = f"{mapping.place}: the http_token of mapping {mapping.name}"
     try:
-        text = resolve_secret(mapping.http_token, "mapping")
+        text = resolve_secret(mapping.http_token, mapping.folder, "mapping")
     except StopError as error:
         raise SettingsError(f"{subject}: {error}") from None
 

@@ -24,7 +24,7 @@ def test_every_reader_of_a_password_drops_the_mark(tmp_path: Path, monkeypatch: 
     file.write_text("größe 1 2\r\n", "utf-8-sig")
     monkeypatch.setattr("sys.stdin", io.StringIO(file.read_text("utf-8")))
     passwords = [
-        resolve_secret(f"file:{file}"),
+        resolve_secret(f"file:{file}", ""),
         KafkaConnection(sasl_username="anna", sasl_password_file=str(file)).read_password(),
         _read_password("anna"),
     ]
@@ -43,4 +43,4 @@ def test_every_kind_of_token_is_read_after_a_mark(tmp_path: Path) -> None:
 def test_alarm_secret_in_utf_16_is_refused_with_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("password", "utf-16")
     with pytest.raises(StopError, match="is not UTF-8 text; save it"):
-        resolve_secret(f"file:{tmp_path / 'secret'}")
+        resolve_secret(f"file:{tmp_path / 'secret'}", "")

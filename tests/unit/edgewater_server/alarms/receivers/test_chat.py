@@ -109,7 +109,7 @@ def test_timeout_of_the_tls_handshake_is_an_ordinary_failure(tmp_path) -> None:
 
 @pytest.mark.parametrize(("query", "timeout_s"), [("", 30), ("?rto=7", 7)])
 def test_answer_may_take_30_s_unless_the_url_has_a_timeout(query, timeout_s) -> None:
-    (service,) = chat.load_services(f"json://127.0.0.1{query}")
+    (service,) = chat.load_services(f"json://127.0.0.1{query}", "")
     assert service.request_timeout[1] == timeout_s
 
 
