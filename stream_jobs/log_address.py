@@ -19,6 +19,7 @@ __all__ = [
     "BOOTSTRAP_DEFAULT",
     "add_credential_options",
     "add_log_options",
+    "find_log_address",
     "resolve_bootstrap_servers",
     "resolve_log_connection",
 ]
@@ -67,15 +68,25 @@ def resolve_bootstrap_servers(servers: str, directory: Path | None) -> str:
     if servers or directory is None:
         return servers or BOOTSTRAP_DEFAULT
 
-    run_dir = directory / "run"
-    if (kafka := load_status(run_dir, "kafka", KafkaStatus)) and kafka.bootstrap_servers:
-        return kafka.bootstrap_servers
-    if (log := load_status(run_dir, "log", LogStatus)) and log.port:
-        return f"{log.host}:{log.port}"
-    if (up := load_status(run_dir, "up", UpStatus)) and up.bootstrap_servers:
-        return up.bootstrap_servers
+    if address := find_log_address(directory):
+        return address
 
     raise StopError(
         f"no log runs in {directory}; start one (`edgewater kafka up --dir {directory}`, or `edgewater up`), or give "
         "--bootstrap-servers"
     )
+
+
+def find_log_address(directory: Path) -> str:
+    """Return the servers of the log that the status files in `directory` name, or "" if they name none."""
+    run_dir = directory / "run"
+    up = load_status(run_dir, "up", UpStatus)
+    # The other files may be those of a log that the site has used before.
+    if up is not None and up.bootstrap_servers and up.is_running:
+        return up.bootstrap_servers
+
+    if (kafka := load_status(run_dir, "kafka", KafkaStatus)) and kafka.bootstrap_servers:
+        return kafka.bootstrap_servers
+    if (log := load_status(run_dir, "log", LogStatus)) and log.port:
+        return f"{log.host}:{log.port}"
+    return "" if up is None else up.bootstrap_servers

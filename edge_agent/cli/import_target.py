@@ -6,7 +6,6 @@ import argparse
 import functools
 import logging
 import shlex
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
 __all__ = ["DIRECTORY_DEFAULT", "ImportTarget", "find_import_target", "open_importer"]
 
 DIRECTORY_DEFAULT = Path("edgewater-data")
-_STATUS_MAX_AGE_S = 15.0
-"""A running stack updates its status file every second, but a loaded machine may take longer."""
 
 
 class ImportTarget(NamedTuple):
@@ -57,7 +54,7 @@ def find_import_target(arguments: argparse.Namespace, *, asks_cluster: bool = Tr
     if not (directory / "run").is_dir() and (directory.parent / "run").is_dir():
         directory = directory.parent  # The user gave the lake's folder instead of the data folder.
     stack = load_status(directory / "run", "up", UpStatus)
-    stack_state = stack.state if stack is not None and stack.at > time.time() - _STATUS_MAX_AGE_S else "stopped"
+    stack_state = stack.state if stack is not None and stack.is_running else "stopped"
     url = stack.mqtt_url if stack is not None and stack_state == "running" else ""
     broker = arguments.mqtt
     if not broker and not stack and not (directory / "up.lock").exists():

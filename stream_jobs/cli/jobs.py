@@ -15,10 +15,8 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.protocol.names import check_stream
-from edgewater.settings.loading import add_options, flags_from, get_declared_fields, load_settings
+from edgewater.settings.loading import add_options, flags_from, get_declared_fields, load_settings, setting
 from edgewater.settings.project import find_settings_file, read_project_timezone
-from edgewater.status.brokers import LogStatus
-from edgewater.status.decoding import load_status
 from edgewater.status.status_file import read_status
 from edgewater.system.files.durable_files import create_file
 from edgewater.text.tables import align_columns
@@ -26,6 +24,7 @@ from stream_jobs.cli.job_catalog import add_catalog_commands
 from stream_jobs.cli.lake_option import add_lake_option
 from stream_jobs.cli.rerun import add_rerun_command
 from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
+from stream_jobs.log_address import BOOTSTRAP_DEFAULT, find_log_address
 from stream_jobs.shared_status.settings import StatusSettings
 from stream_jobs.worker.settings import WorkerSettings
 
@@ -216,11 +215,21 @@ def _describe_plans(job: Job, snapshot: InternalSnapshot | None) -> list[str]:
 
 # run
 
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class _JobSettings(WorkerSettings):
+    """The worker's settings without a default for the log's address, so that any address that is given stands."""
+
+    bootstrap_servers: str = setting(
+        "", help=f"address of the message log; empty: from the settings or --dir, else {BOOTSTRAP_DEFAULT}"
+    )
+
+
 _RunSettings = dataclasses.make_dataclass(
     "_RunSettings",
     [
         (field.name, field.type, dataclasses.field(default=field.default, metadata=dict(field.metadata)))
-        for _, field in get_declared_fields(WorkerSettings).values()
+        for _, field in get_declared_fields(_JobSettings).values()
         if field.name not in _SETTINGS_FROM_ARGUMENTS
     ],
     frozen=True,
@@ -257,9 +266,9 @@ def _build_worker_settings(arguments: argparse.Namespace) -> WorkerSettings:
     run_dir = directory / "run"
     if flags["run_dir"] is None and run_dir.is_dir():
         flags["run_dir"] = str(run_dir)
-    settings = load_settings(WorkerSettings, "worker", file=arguments.config, flags=flags)
-    if settings.bootstrap_servers == WorkerSettings.bootstrap_servers and (address := _find_log_address(run_dir)):
-        settings = dataclasses.replace(settings, bootstrap_servers=address)
+    settings = load_settings(_JobSettings, "worker", file=arguments.config, flags=flags)
+    if not settings.bootstrap_servers:
+        settings = dataclasses.replace(settings, bootstrap_servers=find_log_address(directory) or BOOTSTRAP_DEFAULT)
     if read_status(run_dir, "up") is not None:
         settings = dataclasses.replace(settings, status=StatusSettings(share=False))
     return settings
@@ -277,12 +286,3 @@ def _find_lake(directory: Path, config: Path | None) -> str:
         f"there is no lake in {directory}; start the stack first (`edgewater up --dir {directory}`), or give the "
         "directory of one with --dir"
     )
-
-
-def _find_log_address(run_dir: Path) -> str:
-    """Return host:port of the embedded log whose status file is in `run_dir`, or "" if there is none."""
-    try:
-        status = load_status(run_dir, "log", LogStatus)
-    except (OSError, ValueError):
-        return ""
-    return f"{status.host}:{status.port}" if status is not None and status.host and status.port else ""
