@@ -127,6 +127,57 @@ def probe_http(version: Version, folder: Path) -> Outcomes:
     return {case: f"{statuses[case]}, {row_counts[device]} stored" for case, device in devices.items()}
 
 
+_REPEATED = {"line without a time": "m v=1", "line with a time": "m v=1 1767319445"}
+
+
+def probe_repeats(version: Version, folder: Path) -> Outcomes:
+    """Send each of some rejected requests three times, and count their dead letters."""
+    write_config(folder)
+    port = free_port()
+    with EmbeddedLog(folder / "log", folder / "log-run") as log:
+        options = f"--run-dir . --bootstrap-servers {log.bootstrap_servers} --partitions 2 --http-port {port}"
+        with version.create_service("mapping", f"mapping run --config edgewater.toml {options}", folder) as mapping:
+            until(lambda: mapping.ready().get("ready"), what="the mapping to be ready")
+            for body in [*_REPEATED.values()] * 3:
+                request = _post(f"Content-Length: {len(body)}\r\n", body, "POST /write HTTP/1.1")
+                assert _send_request(port, request.replace("{token}", TOKENS["influx"])) == "400"
+        _, letters = read_log(log.bootstrap_servers)
+
+    counts = Counter(letter.payload.decode() for letter in letters)
+    return {case: f"{counts[body]} kept" for case, body in _REPEATED.items()}
+
+
+_JOB_LOG_PROGRAM = """
+import sys
+from edgewater.cli.dispatch import command_parser
+from stream_jobs.cli.jobs import _build_worker_settings
+
+print(_build_worker_settings(command_parser("jobs").parse_args(sys.argv[1:])).bootstrap_servers)
+"""
+"""This stops short of the command's connection, since the default port may be somebody's Kafka."""
+
+
+def probe_job_log(version: Version, folder: Path) -> Outcomes:
+    """Let `jobs run` choose a log in the data folder of a site."""
+    statuses = {"log": {"host": "127.0.0.1", "port": 4711}, "up": {"bootstrap_servers": "127.0.0.1:4712"}}
+    cases = {
+        "embedded log": ("log", ()),
+        "Kafka of up": ("up", ()),
+        "default address given": ("log", ("--bootstrap-servers", "127.0.0.1:9092")),
+    }
+    for service, status in statuses.items():
+        lake.open(folder / service / "lake", create=True).close()
+        (folder / service / "run").mkdir()
+        (folder / service / "run" / f"{service}.json").write_text(json.dumps(status))
+
+    outcomes = {}
+    for case, (service, options) in cases.items():
+        result = version.run("-c", _JOB_LOG_PROGRAM, "run", "job.py", "--dir", service, *options, folder=folder)
+        assert result.returncode == 0, result.stderr
+        outcomes[case] = result.stdout.strip().rpartition(":")[2]
+    return outcomes
+
+
 _LAKES = {"folder": "edgewater-data/lake", "variable": "plant", "file": "archive"}
 """Each lake is named after the way in which a user chooses it."""
 _NAMINGS = {

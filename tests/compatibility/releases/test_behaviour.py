@@ -55,6 +55,13 @@ INTENDED = {
         "head above 16 KiB": Difference((STORED, INVALID, INVALID), "above 16 KiB"),
         "malformed chunk extension": Difference((STORED, INVALID, INVALID), "malformed chunk extensions"),
     },
+    probes.probe_repeats: {
+        "line without a time": Difference(("1 kept", "1 kept", "3 kept"), "repeated after a 400 counts as new"),
+    },
+    probes.probe_job_log: {
+        "Kafka of up": Difference(("9092", "9092", "4712"), "`jobs run` uses the Kafka of `up`"),
+        "default address given": Difference(("4711", "4711", "9092"), "no longer replaces `127.0.0.1:9092`"),
+    },
     probes.probe_lake_choice: {
         "query: file": Difference(("exit 1", "file", "file"), SETTINGS_COUNT),
         "drop: file": Difference(("refused", "file", "file"), SETTINGS_COUNT),
