@@ -130,10 +130,10 @@ class UsedCard:
             # At the deadline the outcome has no new rows, which the test reports together with its other findings.
             with suppress(AssertionError):
                 until(has_outcome)
+                # The first report may precede the agent's findings, and the last one may get lost.
+                earlier_reports = len(bridge.reports)
+                until(lambda: len(bridge.reports) > earlier_reports or not agent.alive)
             has_exited = not agent.alive
-            if not has_exited:
-                agent.terminate()
-                until(lambda: any(report.ended for report in bridge.reports), what="the last report")
 
         rows = _list_rows(bridge)
         paths = map(Path, (agent.run_dir / "reads").read_text().splitlines())
