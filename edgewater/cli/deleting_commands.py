@@ -13,6 +13,7 @@ def _always(_: Namespace) -> bool:
 
 
 DELETING_COMMANDS: dict[str, Callable[[Namespace], bool]] = {
+    "alarms resend": _always,
     "dashboards import": lambda arguments: arguments.overwrite,
     "dead-letters discard": _always,
     "dead-letters replay": lambda arguments: not arguments.dry_run,

@@ -11,9 +11,11 @@ from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import HOME_ASSISTANT, AlarmConfig
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
+from edgewater_server.alarms.delivery.notification import SENT
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
 from edgewater_server.alarms.exports.birth_listener import BirthListener
 from edgewater_server.alarms.exports.home_assistant import HomeAssistantPublisher
+from edgewater_server.alarms.exports.refusals import RefusalCounter
 from edgewater_server.alarms.exports.result_export import ResultExporter
 from edgewater_server.alarms.exports.unsent_rows import SENT_ROWS, SENT_SCHEMA
 from edgewater_server.alarms.silence.ingest_status import IngestStatus
@@ -38,6 +40,8 @@ class Exporters:
         """Restore the exports of results."""
         states = stored["exports", "export"] | stored["exports", "checkpoints"]
         self._results = [ResultExporter(result, self._clock, states) for result in rules.results]
+        self._receivers = {result.receiver for result in rules.results}
+        self._refusals = RefusalCounter(stored["exports", "refusals"])
 
     def set_rules(self, rules: AlarmConfig, device_details: DeviceDetails, now: datetime) -> None:
         """Start the export to Home Assistant again, with these settings and registry values."""
@@ -66,6 +70,8 @@ class Exporters:
         now: datetime,
     ) -> None:
         """Queue the new rows of results. In a pass with the stack's status, also queue Home Assistant's updates."""
+        if self._results:
+            self._refusals.check(snapshot)
         for exporter in self._results:
             exporter.enqueue_rows(snapshot, outbox, now)
         if self._home_assistant is None or document is None:
@@ -83,30 +89,36 @@ class Exporters:
         """Return the number of delivered rows that are not yet stored as such."""
         return sum(len(exporter.delivered) for exporter in self._results)
 
-    def build_delivered_rows(self) -> dict[str, pa.Table]:
-        """Return the records of those rows, by table. Call `forget_delivered()` once they are stored."""
-        delivered = [row for exporter in self._results for row in exporter.delivered]
-        return {SENT_ROWS: pa.Table.from_pylist(delivered, SENT_SCHEMA)} if delivered else {}
+    def has_unstored_refusals(self) -> bool:
+        """Return True if one of those rows was refused."""
+        return any(row["answer"] != SENT.answer for exporter in self._results for row in exporter.delivered)
 
-    def forget_delivered(self) -> None:
-        """Drop the records that have been stored."""
+    def take_delivered_rows(self) -> dict[str, pa.Table]:
+        """Return the records of those rows, by table. Store them with `encode_state()`, or else call `load()` again."""
+        delivered = []
         for exporter in self._results:
+            delivered += exporter.delivered
             exporter.delivered.clear()
+
+        self._refusals.add(delivered)
+        return {SENT_ROWS: pa.Table.from_pylist(delivered, SENT_SCHEMA)} if delivered else {}
 
     def encode_state(self) -> dict[str, StateEntries]:
         """Return the state to store, by step name."""
-        entries: StateEntries = {}
+        entries = self._refusals.encode_state() if self._results else {}
         for exporter in self._results:
             entries |= exporter.encode_state()
         return {"exports": entries}
 
     def list_problems(self) -> list[str]:
         """Return the errors of the exports that fail."""
-        return [exporter.problem for exporter in self._results if exporter.problem]
+        problems = [*(exporter.problem for exporter in self._results), self._refusals.problem]
+        return list(filter(None, problems))
 
     def list_notices(self) -> list[Notice]:
-        """Return the warnings about rows that expire before they are sent."""
-        return [notice for exporter in self._results for notice in exporter.expiry.notices]
+        """Return the warnings about rows that were refused, or that expire before they are sent."""
+        expired = [notice for exporter in self._results for notice in exporter.expiry.notices]
+        return [*self._refusals.list_notices(self._receivers), *expired]
 
     def stop_listening(self) -> None:
         """Stop the thread that waits for Home Assistant's restarts. This works before `load()` too."""

@@ -24,6 +24,8 @@ from .table import get_change_time
 __all__ = ["SavedState", "StatefulPart"]
 
 _EXPORT_SAVE_INTERVAL_S = 60.0
+_REFUSAL_SAVE_INTERVAL_S = 5.0
+"""The status reports a refused row only once it is stored, because `alarms resend` cannot find it before."""
 _ROUTINE_SAVE_INTERVAL_S = 600.0
 """Threshold state can be rebuilt from the readings after a crash, so it is rarely worth a commit of its own."""
 _BILLED_SAVE_INTERVAL_S = 3600.0
@@ -85,12 +87,14 @@ class SavedState:
         self._changed_at = get_change_time(self._changed_at, now)
         return self._changed_at
 
-    def is_save_due(self, parts: Sequence[StatefulPart], delivered_rows: int) -> bool:
+    def is_save_due(self, parts: Sequence[StatefulPart], delivered_rows: int, *, has_refusals: bool) -> bool:
         """Return True if a commit is needed even without new events. `delivered_rows` are exported, but unrecorded."""
         if any(part.is_changed for part in parts) or delivered_rows >= ROWS_MAX:
             return True
 
         unsaved_s = self._clock.monotonic_s() - self._saved_at_s
+        if has_refusals:
+            return unsaved_s > _REFUSAL_SAVE_INTERVAL_S
         return unsaved_s > (_EXPORT_SAVE_INTERVAL_S if delivered_rows else self._routine_s)
 
     def commit(

@@ -1,4 +1,4 @@
-"""The commands `edgewater alarms check|test|try|run|list|ack|mute|close`."""
+"""The commands `edgewater alarms check|test|try|run|list|ack|mute|close|resend`."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         commands,
         "try",
         _send_test_notification,
-        "send a test notification to a receiver, or check one that calls a function",
+        "send a test notification to a receiver, or check the function of a receiver or control",
         " shift",
     )
-    try_parser.add_argument("receiver", help="the NAME in [to.NAME]")
+    try_parser.add_argument("receiver", help="the NAME in [to.NAME] or [controls.NAME]")
     run = _add_subcommand(
         commands,
         "run",
@@ -92,11 +92,16 @@ def add_alarms_commands(parser: argparse.ArgumentParser) -> None:
         " 17 --note 'sensor removed'",
         config=False,
     )
+    resend = _add_subcommand(
+        commands, "resend", _resend, "send the exported rows that a receiver has refused again", " erp"
+    )
+    resend.add_argument("receiver", help="the NAME in [to.NAME]")
+    resend.add_argument("--discard", action="store_true", help="give the rows up instead, which ends the warning")
     for command in (ack, close):
         command.add_argument("--note", default="", help="a note for other users")
     for command in (ack, mute, close):
         command.add_argument("number", type=int, help="the alarm's number, from `edgewater alarms list`")
-    for command in (check, backtest, try_parser, run, list_parser, ack, mute, close):
+    for command in (check, backtest, try_parser, run, list_parser, ack, mute, close, resend):
         command.add_argument("--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory")
 
 
@@ -233,16 +238,22 @@ def _read_send_intervals(directory: Path) -> dict[str, float]:
 
 
 def _send_test_notification(arguments: argparse.Namespace) -> int:
-    from edgewater_server.alarms.calls.trial import check_call_receiver
+    from edgewater_server.alarms.calls.trial import check_call_control, check_call_receiver
     from edgewater_server.alarms.definition.config import AlarmConfig
     from edgewater_server.alarms.delivery.trial import send_trial
 
     rules = AlarmConfig(arguments.config)
     if arguments.receiver in rules.calls:
-        print(*check_call_receiver(rules.calls[arguments.receiver], rules.call_rules, arguments.dir), sep="\n")
+        print(*check_call_receiver(rules.calls[arguments.receiver], rules, arguments.dir), sep="\n")
         return 0
     if arguments.receiver in rules.controls and arguments.receiver not in rules.receivers:
-        raise SettingsError(f"{arguments.receiver} is a control, and was not changed; use `edgewater controls set`")
+        control = rules.controls[arguments.receiver]
+        unchanged = f"{control.name} is a control, and was not changed; use `edgewater controls set`"
+        if not control.call:
+            raise SettingsError(unchanged)
+        print(f"note: {unchanged}", file=sys.stderr)
+        print(*check_call_control(control, rules, arguments.dir), sep="\n")
+        return 0
     if arguments.receiver not in rules.receivers:
         names = ", ".join(rules.receivers | rules.calls) or "none"
         raise SettingsError(f"there is no [to.{arguments.receiver}]; there are {names}")
@@ -262,6 +273,12 @@ def _send_test_notification(arguments: argparse.Namespace) -> int:
     if failures:
         raise StopError(f"[to.{arguments.receiver}]: {'; '.join(failures)}")
     return 0
+
+
+def _resend(arguments: argparse.Namespace) -> int:
+    from .alarms_resend import resend_rows
+
+    return resend_rows(arguments)
 
 
 def _run(arguments: argparse.Namespace) -> int:

@@ -6,7 +6,8 @@ Each address of a receiver makes its own progress. A new address does not get th
 `unsent_rows.py` finds the rows to send.
 
 Guarantees: a row is retried until the receiver accepts it, rejects its content or is removed from the settings. It may
-arrive more than once. If retention deletes it first, the status says so (see `expiry_watch.py`).
+arrive more than once. The status says so if it is rejected (see `refusals.py`), or if retention deletes it first (see
+`expiry_watch.py`).
 
 Limits: ROWS_MAX rows are queued for each address, or about BYTES_MAX of a table with arrays or bytes. After a scan for
 new rows it pauses nine times as long, but at most a minute.
@@ -138,9 +139,14 @@ class _DestinationExport:
         if finished_ids := self._queued_ids.difference(messages.waiting[self._destination]):
             self._mark_finished(finished_ids)
 
+        if self.unsent.has_deleted_outcomes(snapshot):
+            self._scanned_version = None
+
         started_s = self._clock.monotonic_s()
         table = self._result.table
-        state = snapshot.versions.get(snapshot.get_source(table), snapshot.transaction), snapshot.uncommitted_file_names
+        # Any transaction may change a view, or create a table that is missing.
+        version = snapshot.versions.get(snapshot.get_source(table))
+        state = version, snapshot.transaction if version is None else None, snapshot.uncommitted_file_names
         if state == self._scanned_version and not self.problem:
             self.unread_from_s = now.timestamp()
         if self._queued_ids or started_s < self._due_s or state == self._scanned_version:

@@ -30,7 +30,17 @@ from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Region, Span, intersect_regions, merge_spans
 
-__all__ = ["ID_COLUMN", "SENT_ROWS", "SENT_SCHEMA", "TIME_COLUMN", "Checkpoint", "UnsentRows", "build_export_query"]
+__all__ = [
+    "ID_COLUMN",
+    "SENT_ROWS",
+    "SENT_SCHEMA",
+    "TIME_COLUMN",
+    "Checkpoint",
+    "UnsentRows",
+    "build_export_query",
+    "format_row_id",
+    "has_sent_column",
+]
 
 SENT_ROWS = "edgewater_sent"
 SENT_SCHEMA = pa.schema(
@@ -56,6 +66,12 @@ def build_export_query(result: ResultExport) -> str:
     return f"FROM {quote_identifier(result.table)} WHERE ({result.where}\n)"
 
 
+def format_row_id(table: str) -> str:
+    """Return SQL for the id of a row of `table`, which the query calls `edgewater_row`."""
+    # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
+    return f"md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row)))"
+
+
 class Checkpoint(msgspec.Struct, frozen=True):
     """Says that all rows of the table as of `transaction` are finished, except for some in `unsent` and `uncommitted`.
 
@@ -79,6 +95,7 @@ class UnsentRows:
         self._result = result
         self._destination = destination
         self._scanned_files: set[str] = set()
+        self._scanned_transaction: int | None = None
         self._is_complete = False
         self._untimed_records: int | None = None
         self._is_row_filter = _is_row_filter(result)
@@ -86,11 +103,21 @@ class UnsentRows:
         self.order_column: str | None = None
         """The timestamp column by which the last scan has sorted its rows."""
 
+    def has_deleted_outcomes(self, snapshot: InternalSnapshot) -> bool:
+        """Return True if records have been deleted since the last scan, so that any row may be unsent again."""
+        since = self._scanned_transaction
+        return since is not None and bool(snapshot.deletions.find_changes(SENT_ROWS, since))
+
     def scan(self, snapshot: InternalSnapshot, limit: int, now_us: int) -> pa.Table:
         """Return up to `limit` of the oldest unsent rows, with ID_COLUMN and TIME_COLUMN added.
 
         The rows of the previous scan must be finished. Raise RejectError if the query fails.
         """
+        if self.has_deleted_outcomes(snapshot):
+            self._scanned_files = set()
+            self._untimed_records = None
+        self._scanned_transaction = snapshot.transaction
+
         if self._result.table not in snapshot.tables or not self._is_row_filter:
             self.checkpoint = None
             return self._query(snapshot, EVERYTHING, EVERYTHING, limit)
@@ -194,22 +221,20 @@ class UnsentRows:
         is_date = any(column.name == time and column.type == "date" for column in columns)
         in_region = region_condition(region, time, None, is_date=is_date)
 
-        # Nulls are left out of the hash, so that adding a column does not change the ids of existing rows.
-        row_id = f"md5({quote_literal(table)} || json_merge_patch('{{}}', to_json(edgewater_row)))"
-        return f"""SELECT *, {row_id} AS {ID_COLUMN}, {_format_time_us(columns)} AS {TIME_COLUMN}
+        return f"""SELECT *, {format_row_id(table)} AS {ID_COLUMN}, {_format_time_us(columns)} AS {TIME_COLUMN}
             FROM {quote_identifier(table)} edgewater_row WHERE ({in_region}) AND ({self._result.where}\n)"""  # noqa: S608 - trusted
 
     def _build_finished_query(self, snapshot: InternalSnapshot, region: Region) -> str:
         """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""
         sent = f"SELECT id FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}"  # noqa: S608
         if region != EVERYTHING:
-            if not _has_sent_column(snapshot, "row_time_us"):
+            if not has_sent_column(snapshot, "row_time_us"):
                 return f"{sent} AND false"
             spans = (f"row_time_us >= {span.start} AND row_time_us < {span.end}" for span in region)
             # The separate lower bound lets DuckDB skip row groups.
             sent += f" AND row_time_us >= {region[0].start} AND ({' OR '.join(spans)})"
 
-        if not _has_sent_column(snapshot, "destination"):
+        if not has_sent_column(snapshot, "destination"):
             return sent
         return f"""{sent} AND (destination IS NULL OR destination = {quote_literal(self._destination.label)})
             UNION ALL {sent} AND destination IS NOT NULL
@@ -230,14 +255,15 @@ def _format_time_us(columns: tuple[Column, ...]) -> str:
     return f"least(TRY(epoch_us({quote_identifier(time)})), {_NO_TIME_US})"  # `least` ignores a null.
 
 
-def _has_sent_column(snapshot: InternalSnapshot, name: str) -> bool:
-    return any(column.name == name for column in snapshot.columns(SENT_ROWS))
+def has_sent_column(snapshot: InternalSnapshot, name: str) -> bool:
+    """Return True if SENT_ROWS exists and has this column. Earlier releases wrote fewer."""
+    return SENT_ROWS in snapshot.tables and any(column.name == name for column in snapshot.columns(SENT_ROWS))
 
 
 def _count_untimed_records(snapshot: InternalSnapshot) -> int:
     if SENT_ROWS not in snapshot.tables:
         return 0
-    condition = "row_time_us IS NULL" if _has_sent_column(snapshot, "row_time_us") else "true"
+    condition = "row_time_us IS NULL" if has_sent_column(snapshot, "row_time_us") else "true"
     sql = f"SELECT count(*) FROM {SENT_ROWS} WHERE {condition}"  # noqa: S608 - constants
     count: int = snapshot.query_with([], sql, [SENT_ROWS], QueryLimits()).arrow()[0][0].as_py()
     return count

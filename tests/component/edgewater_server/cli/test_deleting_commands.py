@@ -38,6 +38,7 @@ def keep(row):
     return {"value": row["value"]}
 """
 DELETING = [
+    "alarms resend erp",
     "dashboards import dashboard.json --overwrite",
     "dead-letters discard --all --yes",
     "dead-letters replay --all",

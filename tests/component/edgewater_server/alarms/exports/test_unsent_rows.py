@@ -146,6 +146,18 @@ def test_row_is_sent_again_after_its_outcome_is_deleted(tmp_path):
     assert list_sent(stack) == [-1, -1]
 
 
+def test_first_row_is_sent_although_the_version_of_its_table_equals_the_previous_transaction(tmp_path):
+    stack = AlarmSetup(tmp_path, EXPORT)
+    for _ in range(2):
+        stack.process.run_once()
+    transaction = stack.lake.snapshot().transaction
+    write(stack, -1)
+    assert stack.lake.snapshot().versions["made"] == transaction
+
+    stack.process.run_once()
+    assert list_sent(stack) == [-1]
+
+
 def test_old_row_is_sent_when_a_subquery_comes_to_select_it(tmp_path):
     stack = AlarmSetup(tmp_path, EXPORT + 'where = "day < (SELECT max(day) FROM made)"\n')
     for day in (-5, -1):
