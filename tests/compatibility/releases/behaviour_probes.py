@@ -11,6 +11,7 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 from collections import Counter
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -19,6 +20,7 @@ from pathlib import Path
 import pyarrow as pa
 
 import lake
+from tests.component.edgewater_server.alarms.test_call_attempts import FakeGateway
 from tests.support.ports import free_port, listens
 from tests.support.processes import ROOT, Product, python_module
 from tests.support.services.http_mappings import TOKENS, read_log, write_config
@@ -265,6 +267,40 @@ def probe_retention(version: Version, folder: Path) -> Outcomes:
             command = f"worker run --lake {_LAKES[way]} {option} {options}"
             with version.create_service("worker", command, site, **variables) as worker:
                 outcomes[f"retention: {case}"] = _find_retention_outcome(worker, site / _LAKES[way])
+    return outcomes
+
+
+_CALLERS = """
+[to.gas]
+call = "valve"
+device = "boiler"
+start = {}
+
+[controls.flow]
+call = "valve"
+device = "boiler"
+on = { open = 1 }
+off = { open = 0 }
+"""
+_RUN_RESPONSES = {
+    "has the function": (200, {"Edgewater-Outcome": "done", "Edgewater-Run": "1"}, "{}"),
+    "lacks the function": (503, {"Edgewater-Outcome": "refused"}, '{"error": "boiler does not run valve now"}'),
+}
+
+
+def probe_alarms_try(version: Version, folder: Path) -> Outcomes:
+    """Try a receiver and a control that call a function, with a gateway that answers for their device."""
+    outcomes = {}
+    (folder / "edgewater.toml").write_text(_CALLERS)
+    with FakeGateway(folder) as gateway:
+        threading.Thread(target=gateway.serve_forever, args=(0.01,), daemon=True).start()
+        for case, response in _RUN_RESPONSES.items():
+            gateway.response = response
+            for name in ("gas", "flow"):
+                gateway.announce("http")
+                result = version.run_command(f"alarms try {name} --dir .", folder)
+                outcomes[f"try {name}: the device {case}"] = "fails" if result.returncode else "passes"
+        gateway.shutdown()
     return outcomes
 
 

@@ -90,6 +90,10 @@ INTENDED = {
             ("exit 1, [-10.0]", "exit 1, [-10.0]", "exit 1, [10.0]"), "refuses like a rerun"
         ),
     },
+    probes.probe_alarms_try: {
+        "try gas: the device lacks the function": Difference(("passes", "passes", "fails"), "`alarms try` asks"),
+        "try flow: the device has the function": Difference(("fails", "fails", "passes"), "`alarms try` asks"),
+    },
     probes.probe_scans: {
         **in_both_places("all columns", now_sorted("10 rows of 12 columns, sum 70")),
         **in_both_places("one column", now_sorted("10 rows of 1 columns, sum 70")),
