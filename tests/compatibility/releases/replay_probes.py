@@ -38,7 +38,7 @@ def _reject_message(site: Path, keys: str) -> None:
         "payload": b'{"kwh": 1, "at": "02.01.2026 03:00"}',
         "reason": "mapping meters: no device",
         "topic": "meters/a",
-        "partition": 0,
+        "partition": pa.scalar(0, pa.int32()),
         "offset": 0,
         "received_at": FIRST,
     }

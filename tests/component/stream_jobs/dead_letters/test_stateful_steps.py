@@ -134,7 +134,7 @@ def test_row_that_fails_again_has_one_letter_with_the_latest_error(harness: Fail
     assert "1 dead letter could not be replayed" in harness.replay(status=1)
     assert harness.list_letters() == [before]
     harness.restart("{5: 1}[value]")
-    output = harness.replay(status=1)
+    output = harness.replay("--accept-failures", status=1)
     assert f"{before['id']} now fails with:\n  step ratio: KeyError: 0.0" in output
     assert harness.list_failed_minutes() == [("a", 1), ("a", 2)]
     assert all("KeyError" in letter["reason"] for letter in harness.list_letters())
