@@ -270,18 +270,10 @@ def probe_retention(version: Version, folder: Path) -> Outcomes:
     return outcomes
 
 
-_CALLERS = """
-[to.gas]
-call = "valve"
-device = "boiler"
-start = {}
-
-[controls.flow]
-call = "valve"
-device = "boiler"
-on = { open = 1 }
-off = { open = 0 }
-"""
+_CALLERS = {
+    "gas": '[to.gas]\ncall = "valve"\ndevice = "boiler"\nstart = {}\n',
+    "flow": '[controls.flow]\ncall = "valve"\ndevice = "boiler"\non = { open = 1 }\noff = { open = 0 }\n',
+}
 _RUN_RESPONSES = {
     "has the function": (200, {"Edgewater-Outcome": "done", "Edgewater-Run": "1"}, "{}"),
     "lacks the function": (503, {"Edgewater-Outcome": "refused"}, '{"error": "boiler does not run valve now"}'),
@@ -291,12 +283,12 @@ _RUN_RESPONSES = {
 def probe_alarms_try(version: Version, folder: Path) -> Outcomes:
     """Try a receiver and a control that call a function, with a gateway that answers for their device."""
     outcomes = {}
-    (folder / "edgewater.toml").write_text(_CALLERS)
     with FakeGateway(folder) as gateway:
         threading.Thread(target=gateway.serve_forever, args=(0.01,), daemon=True).start()
         for case, response in _RUN_RESPONSES.items():
             gateway.response = response
-            for name in ("gas", "flow"):
+            for name, settings in _CALLERS.items():
+                (folder / "edgewater.toml").write_text(settings)
                 gateway.announce("http")
                 result = version.run_command(f"alarms try {name} --dir .", folder)
                 outcomes[f"try {name}: the device {case}"] = "fails" if result.returncode else "passes"
