@@ -131,14 +131,15 @@ def test_bad_lines_are_named_and_cost_no_good_ones(serve, embedded_log):
     bad = [b'cpu,host=a note="open', b"cpu idle=1", b"cpu,host=\xff idle=1", b"cpu,host=a idle=1 2"]
     good = make_lines("a", 3000).encode().split(b"\n")
     body = b"\n".join([bad[0], *good[:2000], *bad[1:], *good[2000:], b'cpu,host=a note="x" %d' % AT_S])
-    for _ in range(2):  # Some clients retry a partial write.
+    # Some clients retry a partial write. The lines without a timestamp are then new.
+    for kept in (bad, bad + bad[:3]):
         answer = mappings.post("influx", "/write?precision=s", body)
         assert answer.status == 400
         assert answer.json["error"].startswith("partial write: line 1, precision s: ")
         assert all(f"line {number}, " in answer.json["error"] for number in (2002, 2003, 2004))
         rows, letters = read_log(embedded_log.bootstrap_servers)
         assert rows == expect_rows("a", 3000) + Counter([("a", AT_US, "cpu.note", "x")])
-        assert [letter.payload for letter in letters] == bad
+        assert [letter.payload for letter in letters] == kept
 
 
 def test_request_that_repeats_a_success_or_has_no_times_is_stored_again(serve, embedded_log):
@@ -172,7 +173,7 @@ def test_token_is_accepted_in_every_form_and_recorded_nowhere(serve, embedded_lo
     assert table["(none)"][:4] == ["0", "-", "5", "401"]
     assert "mapping hook: answered 403" in report
     rows, letters = read_log(embedded_log.bootstrap_servers)
-    assert (rows, [letter.topic for letter in letters]) == ({}, ["write"])
+    assert (rows, [letter.topic for letter in letters]) == ({}, ["write"] * 5)
     (tmp_path / "hook").write_text("")
     until(lambda: "needs at least 16" in str(mappings.get_status()["alarms"]), what="the empty token file's warning")
     main(["status", "--dir", str(tmp_path)])

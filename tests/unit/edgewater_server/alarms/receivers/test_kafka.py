@@ -11,7 +11,9 @@ from edgewater_server.alarms.receivers.failures import UnconfirmedError
 from stream_jobs.kafka_client.kafka_python import kafka_errors, translate_error
 from tests.support.services.receivers import load_receiver, message, send
 
-RECEIVER = SimpleNamespace(server="a secret", user="", password="", sasl="PLAIN", tls=False, identity="", ca_file="")
+RECEIVER = SimpleNamespace(
+    folder="", server="a secret", user="", password="", sasl="PLAIN", tls=False, identity="", ca_file=""
+)
 
 
 def test_invalid_server_is_not_quoted():
