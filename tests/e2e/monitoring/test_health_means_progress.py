@@ -197,6 +197,7 @@ def run_round(plant: Plant, sequences: list[list[Failure]], surfaces: Iterable[s
         findings = read_findings(plant.directory)
         assert MISSING_RESULTS.count_surfaces(findings) == len(findings), findings
         plant.discard_dead_letters("flow")
+        plant.discard_dead_letters("lookup")  # A step that has run out of time fails when it returns.
     wait_until_quiet(plant.directory)
 
 
