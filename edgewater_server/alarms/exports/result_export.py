@@ -158,7 +158,8 @@ class _DestinationExport:
             is_complete = rows.num_rows < limit
         except RejectError as error:
             is_warning = is_missing_name_error(snapshot, build_export_query(self._result), error)
-            self.problem = "" if is_warning else f"results of {table}: {error}"
+            reason = str(error).partition("\n")[0]  # The other lines show our query, which the user has not written.
+            self.problem = "" if is_warning else f"results of {table} for [to.{self._result.receiver}]: {reason}"
             rows = pa.table({})
             is_complete = True
         else:

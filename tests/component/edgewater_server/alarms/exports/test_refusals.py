@@ -268,8 +268,8 @@ def test_raising_python_receiver_is_a_problem_and_gets_its_rows_after_the_correc
 def test_where_with_a_missing_column_is_a_problem_and_loses_no_row(tmp_path, erp):
     stack = start(tmp_path, erp, where="agee > 1")
     write(stack, 3, 2, 1)
-    assert "agee" in run(stack)
-    assert "agee" in restart(stack)
+    problem = "results of made for [to.erp]: the query failed: there is no column agee; did you mean age?"
+    assert run(stack) == restart(stack) == problem
 
     edit(stack, "agee", "age")
     assert (run(stack), take_received(erp)) == ("", [3, 2])
