@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -74,12 +75,14 @@ def _export(arguments: argparse.Namespace) -> int:
 
 
 def _import(arguments: argparse.Namespace) -> int:
-    from edgewater_server.console.dashboards.transfer import Outcome, import_dashboards
+    from edgewater_server.console.dashboards.transfer import Outcome, describe_patterns, import_dashboards
 
     with open_stack_lake(arguments.dir) as lake:
         files = import_dashboards(
             lake, arguments.paths, datetime.now(UTC), allow_new=arguments.new, overwrite=arguments.overwrite
         )
+        for warning in describe_patterns(lake.snapshot(), files):
+            print(f"warning: {escape_text(warning)}", file=sys.stderr)
 
     changed = [file for file in files if file.outcome is not Outcome.UNCHANGED]
     for file in changed:

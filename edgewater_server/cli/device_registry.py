@@ -134,8 +134,10 @@ def _set(arguments: argparse.Namespace) -> int:
 def _change_and_warn(directory: Path, lake: Commits, changes: Mapping[str, Mapping[str, str]]) -> None:
     from edgewater_server.console.access.device_moves import describe_moves
     from edgewater_server.status.expectations import change_registry
+    from lake.names.registry_patterns import describe_pattern_keys
 
-    warnings = describe_moves(directory, lake.snapshot(), changes)
+    snapshot = lake.snapshot()
+    warnings = describe_moves(directory, snapshot, changes) + describe_pattern_keys(snapshot, changes)
     change_registry(directory, lake, changes)
     for warning in warnings:
         print(f"warning: {escape_text(warning)}", file=sys.stderr)

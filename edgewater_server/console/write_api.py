@@ -12,6 +12,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_alarm
 from edgewater_server.status.expectations import change_registry
 from edgewater_server.status.reader import open_stack_lake
+from lake.names.registry_patterns import describe_pattern_keys
 
 from .access.device_moves import describe_moves
 
@@ -46,7 +47,8 @@ def apply_change(directory: Path, action: str, body: bytes, user: str) -> list[s
             close_alarm(lake, request.alarm, user)
         elif request.device:
             changes = {request.device: request.values}
-            warnings = describe_moves(directory, lake.snapshot(), changes)
+            snapshot = lake.snapshot()
+            warnings = describe_moves(directory, snapshot, changes) + describe_pattern_keys(snapshot, changes)
             change_registry(directory, lake, changes)
         else:
             raise RejectError("the change names no device")

@@ -1,12 +1,13 @@
 """Compare the names that settings use with what a snapshot of the lake has.
 
 Until the first rows arrive, every name is still to come. On such a lake only a name that resembles an existing one is
-reported, like `reading` for `readings`.
+reported, like `reading` for `readings`, and a reading's name that is written as a pattern.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import re
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property, lru_cache
 from itertools import islice
 
@@ -22,11 +23,21 @@ from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 from .readings import ReadingNames
 from .references import Kind, Reference, list_queryable_tables
 
-__all__ = ["READING_KINDS", "NameChecker", "check_names", "list_stream_tables"]
+__all__ = [
+    "READING_KINDS",
+    "NameChecker",
+    "check_names",
+    "find_literal_patterns",
+    "list_stream_tables",
+    "looks_like_pattern",
+]
 
 _CHARACTERS_MAX = 130
 READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.ANY_READING, Kind.WIDE_COLUMN)
 _STREAM_KINDS = (Kind.STREAM, Kind.STREAM_TABLE)
+_WILDCARD = re.compile(r"(?<!\d)\*|\*(?!\d)")
+"""Between digits, a star is part of a meter's OBIS code, such as `1-0:1.8.0*255`."""
+_NO_PATTERN = "is not a pattern here, so its * matches only a *; name each reading in full"
 
 
 def check_names(snapshot: InternalSnapshot, references: Sequence[Reference]) -> list[UnmatchedName]:
@@ -35,6 +46,17 @@ def check_names(snapshot: InternalSnapshot, references: Sequence[Reference]) -> 
     while (warnings := checker.check(snapshot, references)) is None:
         continue
     return warnings
+
+
+def looks_like_pattern(reading: str) -> bool:
+    """Return True if the name of a reading was probably meant as a pattern."""
+    return _WILDCARD.search(reading) is not None
+
+
+def find_literal_patterns(snapshot: InternalSnapshot, references: Iterable[Reference]) -> list[UnmatchedName]:
+    """Return the readings among `references` that look like a pattern, unless a reading has exactly that name."""
+    patterns = [one for one in references if one.kind in READING_KINDS and looks_like_pattern(one.name)]
+    return check_names(snapshot, patterns) if patterns else []
 
 
 def list_stream_tables(snapshot: InternalSnapshot) -> set[str]:
@@ -117,7 +139,7 @@ class _Catalog:
         return name in names
 
     def is_conclusive(self, warning: UnmatchedName) -> bool:
-        return bool(warning.nearest) or self.has_rows
+        return bool(warning.nearest) or warning.reason == _NO_PATTERN or self.has_rows
 
     def explain(self, reference: Reference) -> UnmatchedName:
         kind = reference.kind
@@ -163,6 +185,8 @@ class _Catalog:
             return "has only text values (they are in readings_text)"
         if kind is Kind.TEXT_READING and name in self._numbers.names:
             return "has only numeric values (they are in readings)"
+        if kind in READING_KINDS and looks_like_pattern(name):
+            return _NO_PATTERN
         return ""
 
     def _get_names(self, kind: Kind) -> frozenset[str]:

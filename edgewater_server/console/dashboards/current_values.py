@@ -177,6 +177,10 @@ class CurrentValues:
     def _has_value_since(self, reading: _Reading, start_s: int) -> bool:
         return reading in self._latest and (self._latest[reading].at_s or 0) >= start_s
 
+    def has_reading(self, name: str) -> bool:
+        """Return True if any device has a value of this fetched reading."""
+        return any(fetched == name for _, fetched in (*self._latest, *self._expired))
+
     def get_latest(self, reading: _Reading) -> dict[str, Any] | None:
         """Return the latest `value` of a reading and its time `at`, or None if it has no rows."""
         row = self._latest.get(reading)

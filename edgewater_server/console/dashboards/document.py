@@ -36,6 +36,7 @@ __all__ = [
     "get_row_name",
     "get_stream",
     "group_job_panels",
+    "list_readings",
     "runs_user_sql",
 ]
 
@@ -214,6 +215,17 @@ def get_row_name(panel: Panel) -> str | None:
     if isinstance(panel, ChartPanel | ValuePanel | TablePanel):
         return panel.name or None
     return None
+
+
+def list_readings(panel: Panel) -> tuple[str, ...]:
+    """Return the readings that the panel names. A job's columns are none."""
+    if get_stream(panel):
+        return ()
+    if isinstance(panel, ChartPanel):
+        return panel.readings
+    if isinstance(panel, MapPanel):
+        return panel.latitude, panel.longitude
+    return (panel.reading,) if isinstance(panel, ValuePanel) else ()
 
 
 def group_job_panels(dashboard: Dashboard) -> list[list[int]]:

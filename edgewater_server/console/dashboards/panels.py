@@ -35,6 +35,7 @@ from edgewater_server.console.sql.query_api import BATCH_ROWS, preview_result
 from edgewater_server.network_sql import MEMORY_BYTES
 from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
+from lake.names.checker import looks_like_pattern
 from lake.planner.expired_rows import find_complete_from_s, find_hours_complete_from_s
 from lake.planner.expiry_notes import explain_expired
 from lake.query.attempts import count_lost_s
@@ -62,6 +63,7 @@ from .document import (
     TotalPanel,
     ValuePanel,
     get_stream,
+    list_readings,
     runs_user_sql,
 )
 from .errors import describe_panel_error
@@ -223,7 +225,7 @@ class _PanelReader:
         return len(self._get_devices(panel)) * len(panel.readings) > LINES_MAX
 
     def _needs_latest(self, panel: ChartPanel | ValuePanel) -> bool:
-        if isinstance(panel, ValuePanel) or self._may_overflow(panel):
+        if isinstance(panel, ValuePanel) or self._may_overflow(panel) or any(map(looks_like_pattern, panel.readings)):
             return True
         return any(self._fleet.get_kind(device, name) for device in self._get_devices(panel) for name in panel.readings)
 
@@ -340,8 +342,14 @@ class _PanelReader:
         return {
             "more": len(candidates[shown_max:]),
             "urgent": count_urgent(candidates),
-            "note": self._explain(panel),
+            "note": f"{self._explain(panel)} {self._explain_patterns(panel)}".strip(),
         }
+
+    def _explain_patterns(self, panel: Panel) -> str:
+        for name in filter(looks_like_pattern, list_readings(panel)):
+            if not self._current.has_reading(name):
+                return f"No reading is called {name}. A panel takes no patterns, so name each reading in full."
+        return ""
 
     def _read_states(self, panel: StatePanel) -> dict[str, Any]:
         result = self._read_values(panel)

@@ -19,12 +19,15 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.identity_files import replace_file
 from lake.commits import Commits
+from lake.names.checker import find_literal_patterns
+from lake.names.references import Kind, Reference
+from lake.snapshots.internal_snapshot import InternalSnapshot
 
-from .document import decode_dashboard
+from .document import decode_dashboard, list_readings
 from .files import DashboardFile, compute_checksum, format_file, make_file_stem, read_dashboard_file
 from .store import DASHBOARDS, DashboardCache, StoredDashboard, build_row, store_dashboards
 
-__all__ = ["Export", "ImportedFile", "Outcome", "export_dashboards", "import_dashboards"]
+__all__ = ["Export", "ImportedFile", "Outcome", "describe_patterns", "export_dashboards", "import_dashboards"]
 
 
 class Outcome(Enum):
@@ -101,6 +104,17 @@ def _choose_path(folder: Path, stored: StoredDashboard, unreadable: Mapping[Path
         number += 1
         path = folder / f"{stem}-{number}.json"
     return path
+
+
+def describe_patterns(snapshot: InternalSnapshot, files: Sequence[ImportedFile]) -> list[str]:
+    """Return a warning for each reading that a panel names by a pattern."""
+    references = []
+    for file in files:
+        for panel in decode_dashboard(file.row.document).panels:
+            references += [
+                Reference(f"a panel in {file.path}", Kind.ANY_READING, name) for name in list_readings(panel)
+            ]
+    return [str(warning) for warning in find_literal_patterns(snapshot, references)]
 
 
 def import_dashboards(
