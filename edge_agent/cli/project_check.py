@@ -33,6 +33,8 @@ class CheckedAgent(msgspec.Struct):
 
     functions: dict[str, str] = {}
     """The place of each function, by its name."""
+    streams: set[str] = set()
+    """The streams that they write."""
     file_errors: list[tuple[str, str]] = []
     """Each has a location and a message, which may name a more exact one."""
     settings_error: str = ""
@@ -80,6 +82,7 @@ def _check_files(files: list[Path], config: Mapping[str, Any], checked: CheckedA
             else:
                 declarations[name] = declaration
                 checked.functions[name] = location
+                checked.streams.add(declaration.stream)
 
 
 def _check_admission(

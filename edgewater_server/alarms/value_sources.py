@@ -15,8 +15,10 @@ from edgewater.text.suggestions import find_closest_name
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
+from lake.views.table_listing import BUILTIN_VIEWS
 
 __all__ = [
+    "explain_changing_rows",
     "explain_unusable_column",
     "get_arrival_column",
     "is_sequenced",
@@ -148,11 +150,20 @@ def explain_unusable_column(snapshot: InternalSnapshot, stream: str, name: str, 
     return ""
 
 
+def explain_changing_rows(table: str) -> str:
+    """Return the advice for a rule whose `stream` is a view or a stored query."""
+    return (
+        f"{table} is a query whose rows can change, so it cannot be a stream; put the condition into the WHERE of a "
+        'view and watch that with table = "VIEW" and ends_after, or write a rule with sql = "..."'
+    )
+
+
 def _explain_unusable_table(snapshot: InternalSnapshot, table: str) -> str:
     use_sql = 'write a rule with sql = "..." instead'
     is_query = any(entry.name == table and entry.kind in ("view", "stored") for entry in snapshot.catalog)
-    if is_query or table in snapshot.saved_queries:
-        return f"{table} is a query whose rows can change; make it final, or {use_sql}"
+    is_builtin_view = table in BUILTIN_VIEWS and table not in snapshot.tables
+    if is_query or is_builtin_view or table in snapshot.saved_queries:
+        return explain_changing_rows(table)
     if table not in snapshot.tables:
         return f"there is no stream {quote_value(table)} yet{_suggest(table, snapshot.tables)}"
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -29,26 +29,38 @@ from stream_jobs.cluster_hosts import read_cluster
 
 from .call_receivers import describe_competing_calls
 from .findings import Findings
+from .project_tables import ProjectOutline, ProjectTables
+from .unworkable_rules import (
+    describe_misspelled_calls,
+    describe_pattern_confirmations,
+    describe_unworkable_exports,
+    describe_unworkable_rules,
+)
 
 __all__ = ["check_alarms"]
 
 
-def check_alarms(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
-    """Return all errors and, if there is a lake, a warning for each valid rule that watches nothing."""
+def check_alarms(
+    file: Path, directory: Path, lake: str | None, job_tables: Collection[str], outline: ProjectOutline | None = None
+) -> Findings:
+    """Return all errors, and a warning for each valid rule that does not fit `outline` or watches nothing in `lake`."""
     findings = Findings()
     with collect_errors() as errors, collect_duration_warnings() as warnings:
-        findings = _load_and_measure(file, directory, lake, job_tables)
+        findings = _load_and_measure(file, directory, lake, job_tables, outline)
     findings.errors += errors
     findings.warnings += warnings
     return findings
 
 
-def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables: Collection[str]) -> Findings:
+def _load_and_measure(
+    file: Path, directory: Path, lake: str | None, job_tables: Collection[str], outline: ProjectOutline | None
+) -> Findings:
     rules = AlarmConfig(file)
+    document = TomlFile.read(file)
     findings = Findings()
     findings.errors += rules.address_errors
     findings.warnings += [f"{file}: {notice['text']}" for notice in check_audiences(rules)]
-    findings.warnings += _describe_missed_words(file, rules)
+    findings.warnings += _locate_rule_warnings(document, check_mapped_words(rules, file))
     findings.warnings += check_controls(rules, file)
     findings.warnings += describe_competing_calls(file, rules)
     findings.add(_check_chat_urls(file, rules))
@@ -58,13 +70,41 @@ def _load_and_measure(file: Path, directory: Path, lake: str | None, job_tables:
     findings.loaded["alarm rules"] = list(rules.alarms)
     findings.loaded["receivers"] = [*rules.receivers, *rules.calls]
     findings.loaded["controls"] = list(rules.controls)
+
+    rule_warnings: dict[str, str] = {}
     if lake is not None and (rules.alarms or rules.results):
         with findings.recording_error():
-            findings.warnings += _describe_blind_rules(TomlFile.read(file), rules, directory, lake, job_tables)
+            rule_warnings = _describe_blind_rules(rules, directory, lake, job_tables)
+            findings.warnings += _describe_unmatched_exports(document, rules, lake, job_tables)
     if lake is not None:
         with findings.recording_error():
-            findings.warnings += _describe_abandoned_targets(TomlFile.read(file), rules, lake)
+            findings.warnings += _describe_abandoned_targets(document, rules, lake)
+
+    if outline is not None:
+        findings.warnings += describe_misspelled_calls(document, rules, outline.functions)
+        with (
+            findings.recording_error(),
+            open_commits(outline.scratch_lake) as scratch,
+            open_commits(lake or outline.scratch_lake) as commits,
+        ):
+            tables = ProjectTables(scratch.snapshot(), outline.other_tables)
+            readings = commits.snapshot()
+            # A rule gets one warning, and what the files prove is the more exact one.
+            rule_warnings |= describe_unworkable_rules(rules, tables, readings)
+            findings.warnings += describe_unworkable_exports(document, rules, tables)
+            findings.warnings += describe_pattern_confirmations(document, rules, readings)
+
+    findings.warnings += _locate_rule_warnings(document, rule_warnings)
     return findings
+
+
+def _locate_rule_warnings(document: TomlFile, warnings: Mapping[str, str]) -> list[str]:
+    """Put the line of its rule before each warning. `warnings` has them by the rule's name."""
+    if not warnings:
+        return []
+
+    names = [table.get("name") if isinstance(table, dict) else None for table in document.tables["alarms"]]
+    return [f"{document.location('alarms', names.index(name))}: {warning}" for name, warning in warnings.items()]
 
 
 def _describe_abandoned_targets(document: TomlFile, rules: AlarmConfig, lake: str) -> list[str]:
@@ -102,7 +142,7 @@ def _check_chat_urls(file: Path, rules: AlarmConfig) -> Findings:
         location = TomlFile.read(file).location("to", name, "chat")
         for place in receiver.places:
             try:
-                targets = count_targets(load_services(place))
+                targets = count_targets(load_services(place, receiver.folder))
             except StopError as error:  # The alarm service may have secrets and packages that this process lacks.
                 findings.notes.append(f"{location}: a chat URL of {name} was not checked: {error}")
                 continue
@@ -145,36 +185,30 @@ def _is_loopback_address(address: str) -> bool:
         return False
 
 
-def _describe_missed_words(file: Path, rules: AlarmConfig) -> list[str]:
-    warnings = check_mapped_words(rules, file)
-    if not warnings:
-        return []
-
-    document = TomlFile.read(file)
-    names = [table.get("name") if isinstance(table, dict) else None for table in document.tables["alarms"]]
-    return [f"{document.location('alarms', names.index(name))}: {warning}" for name, warning in warnings.items()]
-
-
 def _describe_blind_rules(
-    document: TomlFile, rules: AlarmConfig, directory: Path, lake: str, job_tables: Collection[str]
-) -> list[str]:
-    references = list_rule_references(rules)
+    rules: AlarmConfig, directory: Path, lake: str, job_tables: Collection[str]
+) -> dict[str, str]:
+    """Return a warning for each rule that watches nothing in the lake, by its name."""
     with open_commits(lake) as commits:
         snapshot = commits.snapshot()
         coverages = measure_coverage(snapshot, rules, read_presence(directory, rules))
         # The table of a new job does not exist until the job has run.
         future_tables = set(job_tables) - list_queryable_tables(snapshot)
-        of_results = [reference for reference in references if reference.setting == "[[results]]"]
-        unmatched = [name for name in check_names(snapshot, of_results) if name.name not in future_tables]
 
+    references = list_rule_references(rules)
     waiting = {one.setting for one in references if one.kind is Kind.TABLE and one.name in future_tables}
-    warnings = [f"{document.location('results')}: {name}" for name in unmatched]
-    for number, table in enumerate(document.tables.get("alarms", ()) if coverages else ()):
-        name = table.get("name") if isinstance(table, dict) else None
-        if not isinstance(name, str) or name not in coverages:
-            continue  # The rule is invalid.
+    warnings = {}
+    for name, coverage in coverages.items():
         rule = rules.alarms[name]
-        warning = coverages.pop(name).warning
-        if warning and rule.stream not in future_tables and format_rule_setting(rule) not in waiting:
-            warnings.append(f"{document.location('alarms', number)}: {warning}")
+        if coverage.warning and rule.stream not in future_tables and format_rule_setting(rule) not in waiting:
+            warnings[name] = coverage.warning
     return warnings
+
+
+def _describe_unmatched_exports(
+    document: TomlFile, rules: AlarmConfig, lake: str, job_tables: Collection[str]
+) -> list[str]:
+    references = [reference for reference in list_rule_references(rules) if reference.setting == "[[results]]"]
+    with open_commits(lake) as commits:
+        unmatched = check_names(commits.snapshot(), references)
+    return [f"{document.location('results')}: {name}" for name in unmatched if name.name not in job_tables]

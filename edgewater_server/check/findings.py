@@ -22,11 +22,14 @@ class Findings(msgspec.Struct):
     """What could not be checked."""
     loaded: dict[str, list[str]] = {}
     """The names by kind, such as "jobs"."""
+    streams: set[str] = set()
+    """The streams that the functions and mappings write."""
 
     def add(self, other: Findings) -> None:
         self.errors += other.errors
         self.warnings += other.warnings
         self.notes += other.notes
+        self.streams |= other.streams
         for kind, names in other.loaded.items():
             self.loaded.setdefault(kind, []).extend(names)
 

@@ -19,6 +19,7 @@ class _CheckedAgent(msgspec.Struct):
     """The result of `edge_agent/cli/project_check.py`."""
 
     functions: dict[str, str]
+    streams: set[str]
     file_errors: list[tuple[str, str]]
     settings_error: str
     warnings: list[str]
@@ -35,6 +36,7 @@ def check_functions(files: Sequence[Path], settings_file: Path | None) -> Findin
         )
 
         findings.loaded["functions"] = list(checked.functions)
+        findings.streams = checked.streams
         findings.warnings += checked.warnings
         for location, message in checked.file_errors:
             findings.add_error(location, message)

@@ -7,7 +7,6 @@ own lake, the registration is only planned.
 from __future__ import annotations
 
 import re
-import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -55,24 +54,23 @@ class CheckedJobs:
 
 
 def check_jobs(
-    files: Sequence[Path], retention_s: Mapping[str, int], lake: str | None, timezone: str | None
+    files: Sequence[Path], retention_s: Mapping[str, int], scratch_lake: str, lake: str | None, timezone: str | None
 ) -> CheckedJobs:
-    """Check `files` in order, each in its own process."""
+    """Check `files` in order, each in its own process, and leave their jobs registered in `scratch_lake`."""
     jobs = CheckedJobs()
-    with tempfile.TemporaryDirectory(prefix="edgewater-lake-") as scratch_lake:
-        for file in files:
-            arguments = {
-                "jobs": jobs,
-                "file": file,
-                "retention_s": retention_s,
-                "scratch_lake": scratch_lake,
-                "lake": lake,
-                "timezone": timezone,
-            }
-            try:
-                jobs = run_isolated(f"{__name__}:check_job", arguments, CheckedJobs, file)
-            except StopError as error:
-                jobs.findings.errors.append(str(error))
+    for file in files:
+        arguments = {
+            "jobs": jobs,
+            "file": file,
+            "retention_s": retention_s,
+            "scratch_lake": scratch_lake,
+            "lake": lake,
+            "timezone": timezone,
+        }
+        try:
+            jobs = run_isolated(f"{__name__}:check_job", arguments, CheckedJobs, file)
+        except StopError as error:
+            jobs.findings.errors.append(str(error))
 
     if lake is not None:
         with jobs.findings.recording_error():
@@ -109,7 +107,7 @@ def check_job(
 
     catalog: list[CatalogEntry] = []
     with findings.recording_error(location):
-        with open_commits(scratch_lake, create=True) as commits:
+        with open_commits(scratch_lake) as commits:
             # An existing lake applies the rules of retention only to new and changed tables.
             register_job(commits, job, retention_s if lake is None else {}, warns=False)
         if lake is None:

@@ -7,6 +7,8 @@ sent. The module level of each Python file is executed, in a process of its own 
 from __future__ import annotations
 
 import os
+import tempfile
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -21,8 +23,8 @@ from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.settings_check import add_location
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
 from lake.commits import open_commits
-from lake.names.checker import check_names
-from lake.names.references import list_retention_references
+from lake.names.checker import check_names, find_literal_patterns
+from lake.names.references import Reference, list_retention_references
 from lake.stores.location import LAKE_SUBFOLDER, find_lake_of
 from lake.stores.object_store_url import StoreAddress, is_url
 from stream_jobs.cluster_hosts import read_cluster
@@ -31,6 +33,7 @@ from .findings import Findings
 from .functions import check_functions
 from .isolation import run_isolated
 from .jobs import CheckedJobs, check_jobs
+from .project_tables import ProjectOutline, ProjectTables
 from .settings import CheckedSettings, check_settings
 
 __all__ = ["check_project"]
@@ -63,11 +66,21 @@ def _check_parts(options: UpOptions) -> Findings:
     settings = check_settings(options.config, options.host)
     if functions or settings.has_builtin_functions:
         findings.add(check_functions(functions, options.config))
+    with tempfile.TemporaryDirectory(prefix="edgewater-lake-") as scratch_lake:
+        open_commits(scratch_lake, create=True).close()
+        _check_with_lakes(options, job_files, settings, scratch_lake, findings)
+    return findings
+
+
+def _check_with_lakes(
+    options: UpOptions, job_files: list[Path], settings: CheckedSettings, scratch_lake: str, findings: Findings
+) -> None:
+    """Check the jobs, and then what refers to their tables. The project may have no lake of its own yet."""
     lake = _find_lake(options.directory, settings, findings)
     timezone = None
     with suppress(SettingsError):  # It is among the findings of the settings.
         timezone = read_project_timezone(options.config)
-    jobs = check_jobs(job_files, settings.retention_s, lake, timezone)
+    jobs = check_jobs(job_files, settings.retention_s, scratch_lake, lake, timezone)
     findings.add(jobs.findings)
     findings.add(settings.findings)
     if not settings.findings.errors:
@@ -75,17 +88,41 @@ def _check_parts(options: UpOptions) -> Findings:
             if read_cluster(options.directory) is not None:
                 check_cluster_mappings(options.config, options.directory)
 
-    if settings.document is not None and settings.has_alarm_settings:
-        file = settings.document.path
-        arguments = {"file": file, "directory": options.directory, "lake": lake, "job_tables": jobs.tables}
-        with findings.recording_error():
-            findings.add(run_isolated("edgewater_server.check.alarms:check_alarms", arguments, Findings, file))
+    outline = ProjectOutline(scratch_lake, findings.loaded.get("functions", []), set(map(str.lower, findings.streams)))
     if lake is not None:
         with findings.recording_error(settings.locate("worker", "retention")), open_commits(lake) as commits:
+            outline.other_tables.update(commits.snapshot().tables)
             commits.check_retention(settings.retention_s)
+
+    if settings.document is not None and settings.has_alarm_settings:
+        file = settings.document.path
+        arguments = {
+            "file": file,
+            "directory": options.directory,
+            "lake": lake,
+            "job_tables": jobs.tables,
+            "outline": outline,
+        }
         with findings.recording_error():
-            findings.warnings += _describe_unmatched_names(lake, settings, jobs)
-    return findings
+            findings.add(run_isolated("edgewater_server.check.alarms:check_alarms", arguments, Findings, file))
+
+    with findings.recording_error():
+        useless = _explain_useless_retentions(settings, outline)
+        location = settings.locate("worker", "retention")
+        for table, reason in useless.items():
+            findings.warnings.append(f"{location}: the retention of {table} deletes nothing: {reason}")
+
+        expiring = [table for table in settings.retention_s if table not in useless]
+        locations = dict.fromkeys(list_retention_references(RETENTION_SETTING, expiring), location)
+        findings.warnings += _describe_unmatched_names(lake, scratch_lake, locations | dict(jobs.references), jobs)
+
+
+def _explain_useless_retentions(settings: CheckedSettings, outline: ProjectOutline) -> dict[str, str]:
+    """Return the tables with an age limit that cannot apply, each with the reason."""
+    with open_commits(outline.scratch_lake) as commits:
+        tables = ProjectTables(commits.snapshot(), outline.other_tables)
+        reasons = {table: tables.explain_useless_retention(table) for table in settings.retention_s}
+    return {table: reason for table, reason in reasons.items() if reason}
 
 
 def _classify_each_file(options: UpOptions, findings: Findings) -> tuple[list[Path], list[Path]]:
@@ -130,12 +167,14 @@ def _find_lake(directory: Path, settings: CheckedSettings, findings: Findings) -
     return os.path.abspath(lake)  # A user's file may change the current folder.
 
 
-def _describe_unmatched_names(lake: str, settings: CheckedSettings, jobs: CheckedJobs) -> list[str]:
-    retention = list_retention_references(RETENTION_SETTING, settings.retention_s)
-    locations = dict.fromkeys(retention, settings.locate("worker", "retention")) | dict(jobs.references)
+def _describe_unmatched_names(
+    lake: str | None, scratch_lake: str, locations: Mapping[Reference, str], jobs: CheckedJobs
+) -> list[str]:
     references = [reference for reference in locations if not jobs.will_exist(reference)]
-    with open_commits(lake) as commits:
-        unmatched = check_names(commits.snapshot(), references)
+    # Before the first start, any name but a pattern may still come.
+    find_unmatched = find_literal_patterns if lake is None else check_names
+    with open_commits(lake or scratch_lake) as commits:
+        unmatched = find_unmatched(commits.snapshot(), references)
 
     location_by_name = {(reference.job, reference.name): location for reference, location in locations.items()}
     return [f"{location_by_name.get((name.job, name.name), lake)}: {name}" for name in unmatched]

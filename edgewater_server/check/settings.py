@@ -133,6 +133,7 @@ def _check_mappings(file: Path, findings: Findings) -> None:
     mappings = load_mappings(file)
     findings.loaded["mappings"] = [mapping.name for mapping in mappings]
     for mapping in mappings:
+        findings.streams.add(mapping.stream)
         findings.warnings += [f"{mapping.place}: mapping {mapping.name}: {warning}" for warning in mapping.warnings]
 
     if http_mappings := [mapping for mapping in mappings if mapping.http_token]:
@@ -151,8 +152,8 @@ def _check_http_access(file: Path, mappings: Sequence[Mapping], findings: Findin
 
     readable = []
     for mapping in mappings:
-        if not is_special_file(mapping.http_token):
+        if not is_special_file(mapping.http_token, mapping.folder):
             with contextlib.suppress(StopError):  # `find_absent_secrets` reports it.
-                resolve_secret(mapping.http_token)
+                resolve_secret(mapping.http_token, mapping.folder)
                 readable.append(mapping)
     HttpAccess(settings, readable)

@@ -31,7 +31,8 @@ def add_check_command(parser: argparse.ArgumentParser) -> None:
     add_up_command(parser)
     parser.description = (
         "Loads everything that `edgewater up` would load with the same arguments, and reports all mistakes with file "
-        "and line. If the data folder has a lake, it also warns of names and rules that match nothing. It runs the top "
+        "and line. It warns of rules, exports and retention that do not fit the project's tables. "
+        "If the data folder has a lake, it also warns of names and rules that match nothing. It runs the top "
         "level of each Python file, but starts no service and calls no function. "
         "On a device, the installed command checks the function file that you name. "
         "Exit status: 1 if there is an error; 0 otherwise, also with warnings."
