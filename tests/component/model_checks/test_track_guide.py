@@ -56,10 +56,11 @@ def test_distances_are_the_true_ones_within_the_error_of_a_sphere(tables):
 
 
 def test_rule_of_the_geofence_matches_only_the_fix_outside_it(tables):
-    (rule,) = tomllib.loads(next(block.text for block in BLOCKS if "[[alarms]]" in block.text))["alarms"]
-    rows = tables[rule["stream"]].sort_by("ts").to_pylist()
-    distances_km = [row[rule["reading"]] for row in rows if row["device"] == "van"]
+    (rule,) = tomllib.loads(next(block.text for block in BLOCKS if "left the area" in block.text))["alarms"]
+    rows = tables["geofence"].sort_by("ts").to_pylist()
+    distances_km = [row["from_depot_km"] for row in rows if row["device"] == "van"]
+    alarming = [row["ts"] for row in tables[rule["table"]].to_pylist() if row["device"] == "van"]
 
     # At 48 degrees north, a degree of latitude has 111.2 km, and a degree of longitude 74.4 km.
     assert distances_km == pytest.approx([0, 0.04 * 111.2, 0.08 * 74.4, 0], rel=0.005)
-    assert [km > rule["above"] for km in distances_km] == [False, False, True, False]
+    assert alarming == [START + timedelta(hours=3)]
