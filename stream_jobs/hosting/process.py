@@ -357,7 +357,7 @@ class _WorkerProcess:
         from stream_jobs.project.lake_digests import ProjectWatch
         from stream_jobs.worker.consuming.faust_source import FaustSource
         from stream_jobs.worker.reporting.clock_step_watch import ClockStepWatch
-        from stream_jobs.worker.reporting.dead_letter_watch import DeadLetterWatch
+        from stream_jobs.worker.reporting.dead_letter_counter import DeadLetterCounter
         from stream_jobs.worker.reporting.job_names import JobNameWatch
         from stream_jobs.worker.reporting.view_watch import ViewWatch
         from stream_jobs.worker.service import WorkerService
@@ -406,7 +406,7 @@ class _WorkerProcess:
                 fields["retention_s"] = self._retention_s
             self._status.write(WorkerStatus(**fields | {"stalled": fields["stalled"] or _describe_stall()}))
 
-        views, project, dead_letters = ViewWatch(commits), ProjectWatch(commits), DeadLetterWatch(commits)
+        views, project, dead_letters = ViewWatch(commits), ProjectWatch(commits), DeadLetterCounter(commits)
         clock_watch = ClockStepWatch(commits, settings.run_dir)
         maintenance = engine = None
         check_group(settings, self._job_id)

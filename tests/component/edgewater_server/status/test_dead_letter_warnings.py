@@ -21,7 +21,7 @@ from edgewater_server.status.report_text import StatusRenderer
 from lake.commits import open_commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import DEAD_LETTERS
-from stream_jobs.worker.reporting.dead_letter_watch import DeadLetterWatch
+from stream_jobs.worker.reporting.dead_letter_counter import DeadLetterCounter
 from tests.unit.edgewater_server.status.test_warnings import observed
 
 DAY_S = 86_400
@@ -36,7 +36,7 @@ JUNK = {"reason": "no header", "topic": "edgewater/v1/data/x", "offset": 4}
 class Site:
     def __init__(self, lake):
         self.lake = lake
-        self.watch = DeadLetterWatch(lake)
+        self.watch = DeadLetterCounter(lake)
 
     def write(self, *letters):
         rows = [{"received_at": read_utc(self.lake.clock), **letter} for letter in letters]

@@ -20,7 +20,7 @@ from lake.commits import Commits
 from lake.dead_letters.search import MAPPING_SQL, summarize_reason
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["DeadLetterWatch"]
+__all__ = ["DeadLetterCounter"]
 
 _log = logging.getLogger("edgewater.worker")
 
@@ -72,7 +72,7 @@ class _Tally:
         )
 
 
-class DeadLetterWatch(PeriodicCheck):
+class DeadLetterCounter(PeriodicCheck):
     """A thread that updates `counts`, which is None until the lake has been read."""
 
     def __init__(self, lake: Commits) -> None:
