@@ -131,10 +131,9 @@ function ReplayAdvice({ id, job }) {
       <${StackCommand} text="edgewater dead-letters replay ${quoteForShell(id)} --dry-run" />
     `;
   }
-  const options = `--job ${quoteForShell(job)} --jobs ${quoteForShell(`${job}.py`)}`;
   return html`
-    <p class="soft">Fix the job, then process its failed rows. Give the path of its file after --jobs:</p>
-    <${StackCommand} text="edgewater dead-letters replay ${options}" />
+    <p class="soft">Fix the job, then process its failed rows. If its file is not in the project, add --jobs FILE:</p>
+    <${StackCommand} text="edgewater dead-letters replay --job ${quoteForShell(job)}" />
   `;
 }
 
