@@ -121,7 +121,8 @@ class _Queue:
 
     def apply_settings(self, settings: Receiver) -> None:
         """Retry at once after an edit of the settings, which may have been the remedy."""
-        if self.settings is not None and settings != self.settings:
+        # A Python receiver's code is not part of the comparison. Each reload gives it a new function.
+        if self.settings is not None and (settings != self.settings or settings.function is not self.settings.function):
             for retry in filter(None, (self.failure, *self.refusals.values())):
                 retry.due_s = float("-inf")
         self.settings = settings

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from edgewater.errors import StopError
 from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S
 from edgewater_server.alarms.delivery.destinations import Destination
 from edgewater_server.alarms.delivery.notification import SENT
@@ -140,6 +141,21 @@ def test_restarts_repeat_an_unconfirmed_message_at_most_every_five_minutes(tmp_p
         world.run(100)
         assert (len(world.requests), world.problem()) == (3, "no answer")
     world.assert_pauses(100, 1200)
+
+
+def test_edit_of_a_python_receivers_file_ends_the_pause(tmp_path) -> None:
+    receiver = '[to.me]\npython = "to_db.py:store"\n'
+    (tmp_path / "to_db.py").write_text("def store(messages): raise KeyError\n")
+    world = FailingWorld(tmp_path, receiver, StopError("KeyError"))
+    world.start()
+    world.run()
+    world.assert_pauses(1, 2, 4)
+
+    (tmp_path / "to_db.py").write_text("def store(messages): pass\n")
+    world.error = None
+    world.edit(receiver)
+    world.run()
+    assert (len(world.requests), world.problem()) == (5, "")
 
 
 def test_edit_of_the_receiver_repeats_an_unconfirmed_message_once(tmp_path) -> None:
