@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.errors import EdgewaterError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.fixed_phrases import format_exit_problem
 from edgewater.protocol.health_reports import encode_report, make_report
@@ -102,7 +103,7 @@ def _start_attempt(path: Path, now_s: float) -> bool:
     """Return False during the last attempt's wait. Otherwise store the next wait, or raise OSError."""
     try:
         last = msgspec.json.decode(path.read_bytes(), type=prepare_type(_Attempt))
-    except (FileNotFoundError, msgspec.DecodeError):
+    except (FileNotFoundError, *DECODE_ERRORS):
         last = _Attempt(now_s, wait_s=0.0)
     if last.at_s <= now_s < last.at_s + last.wait_s:
         return False
