@@ -62,7 +62,7 @@ class NotifiedSite(Site):
         problems = ProblemList([*self.status_problems, *self.other_problems])
         return build_ingest_status(self.clock.time_us() / 1e6, {}) | {"problems": problems, "mappings": self.mappings}
 
-    def wait(self, seconds, step_s=10):
+    def advance_clock(self, seconds, step_s=10):
         for _ in range(seconds // step_s):
             self.run(step_s, 0)
             self.status_problems = [*AlarmsStatus(**self.service.get_status_fields()).find_problems("alarms")]
@@ -95,18 +95,18 @@ def test_failing_pump_is_told_once_across_a_restart_and_ends_after_ten_calm_minu
     site.outcome = SendOutcome.REFUSED
     site.start(PUMP + LOW.replace("below", "holds = true\nbelow").replace("set", "force") + 'to = "farmer"\n' + OTHER)
     site.measure("tank", "level", 1)
-    site.wait(170)
+    site.advance_clock(170)
     assert site.read("farmer") == []
-    site.wait(40)
+    site.advance_clock(40)
     (text,) = site.read("farmer")
     assert text.startswith("Control pump of well has a problem: the value was not confirmed")
 
     site.restart()
-    site.wait(120, 30)
+    site.advance_clock(120, 30)
     site.outcome = SendOutcome.DONE
-    site.wait(600, 30)
+    site.advance_clock(600, 30)
     assert site.read("farmer") == [text]
-    site.wait(180, 30)
+    site.advance_clock(180, 30)
     assert [message.split(", ")[0] for message in site.read("farmer")[1:]] == [f"Over: {text}".split(", ")[0]]
     assert site.read("admin") == []
 
@@ -114,16 +114,16 @@ def test_failing_pump_is_told_once_across_a_restart_and_ends_after_ten_calm_minu
 def test_problem_that_comes_and_goes_on_many_devices_is_one_alarm(site, problems):
     site.start(PLUGS + OTHER)
     problems[:] = [make_problem("plug-1")]
-    site.wait(50)
+    site.advance_clock(50)
     problems.clear()
-    site.wait(20)
+    site.advance_clock(20)
     assert site.read("admin") == []
 
     for _ in range(3):
         problems[:] = [make_problem(f"plug-{number}") for number in range(1, 7)]
-        site.wait(90, 30)
+        site.advance_clock(90, 30)
         problems.clear()
-        site.wait(540, 60)
+        site.advance_clock(540, 60)
     assert site.read("admin") == [
         "Control pump of plug-1 is unconfirmed. It also has a problem on plug-2, plug-3, plug-4 and 2 more"
     ]
@@ -133,15 +133,15 @@ def test_rule_for_problems_tells_nobody_twice_and_a_customer_only_of_their_devic
     site.start(PLUGS + PROBLEMS.format('["admin", "customer"]'))
     problems[:] = [make_problem("plug-1"), make_problem("plug-2")]
     site.other_problems = [Condition("bridge", "plug-1", "fails", "fails", "device", "plug-1", device="plug-1")]
-    site.wait(90)
+    site.advance_clock(90)
     site.restart()
-    site.wait(90)
+    site.advance_clock(90)
     told = ["plug-1 fails", "Control pump of plug-1 is unconfirmed. It also has a problem on plug-2"]
     assert site.read("admin") == told
     assert site.read("customer") == ["plug-1: problems"] * 2
 
     problems.append(make_problem("plug-3"))
-    site.wait(90)
+    site.advance_clock(90)
     assert site.read("admin") == [*told, "control pump of plug-3 is unconfirmed"]
 
 
@@ -150,14 +150,14 @@ def test_outage_of_the_mapping_neither_raises_nor_ends_an_alarm_about_an_offline
     monkeypatch.setattr(ControlLoop, "has_outage", lambda _, device: device in unheard)
     site.start(PLUGS + PROBLEMS.format('["admin", "customer"]'))
     problems[:] = [make_problem("plug-1", "offline")]
-    site.wait(300, 30)
+    site.advance_clock(300, 30)
     unheard.clear()
-    site.wait(50)
+    site.advance_clock(50)
     assert site.read("admin") == site.read("customer") == []
 
-    site.wait(30)
+    site.advance_clock(30)
     unheard.add("plug-1")
-    site.wait(900, 60)
+    site.advance_clock(900, 60)
     assert site.read("admin") == ["Control pump of plug-1 is offline"]
 
 
@@ -165,14 +165,14 @@ def test_outage_that_hides_an_offline_device_is_told_once_without_a_silent_rule(
     monkeypatch.setattr(ControlLoop, "has_outage", lambda *_: True)
     site.mappings["mappings", "plugs"] = {"mapping": "plugs", "outage": "its broker is down"}
     site.start(PLUGS + OTHER)
-    site.wait(120, 30)
+    site.advance_clock(120, 30)
     assert site.read("admin") == []
 
     problems[:] = [make_problem("plug-1", "offline")]
-    site.wait(120, 30)
+    site.advance_clock(120, 30)
     problems.clear()  # A service that has just started knows of none.
     site.restart()
-    site.wait(120, 30)
+    site.advance_clock(120, 30)
     (text,) = site.read("admin")
     assert text.startswith("No data arrives through mapping plugs, because its broker is down")
 
@@ -181,10 +181,10 @@ def test_outage_that_hides_an_offline_device_is_told_once_without_a_silent_rule(
 def test_alarm_ends_at_once_when_its_control_is_gone_and_claims_no_recovery(site, problems, edited):
     site.start(PLUGS + OTHER)
     problems[:] = [make_problem("plug-1")]
-    site.wait(80)
+    site.advance_clock(80)
     problems.clear()
     site.restart(edited + OTHER)
-    site.wait(10)
+    site.advance_clock(10)
     _, end = site.read("admin")
     assert end.endswith("(it is not watched any more)")
 
