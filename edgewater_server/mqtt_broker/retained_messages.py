@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from edgewater.errors import quote_value
 from edgewater.protocol.topic_filters import filter_matches
 
+from .busy_topics import find_commonest_prefix
 from .subscriptions import has_wildcard
 from .wire.incoming import Message
 
@@ -12,6 +14,7 @@ __all__ = ["RetainedMessages"]
 _OVERHEAD_BYTES = 512
 """The estimated size of a message apart from its topic, payload and properties."""
 _SWEEP_INTERVAL_S = 1.0
+_SURVEY_INTERVAL_S = 60.0
 
 
 class RetainedMessages:
@@ -19,6 +22,8 @@ class RetainedMessages:
         self._bytes_max = bytes_max
         self._by_topic: dict[str, Message] = {}
         self._sweep_at_s = 0.0
+        self._survey_at_s = 0.0
+        self._usage = ""
         self.bytes = 0
 
     def __len__(self) -> int:
@@ -48,6 +53,18 @@ class RetainedMessages:
         else:
             topics = [topic_filter] if topic_filter in self._by_topic else []
         return [self._by_topic[topic] for topic in topics if not self._by_topic[topic].has_expired(now_s)]
+
+    def describe_usage(self, now_s: float) -> str:
+        """Say what takes the space. The text is reused for a while, because it takes a look at every topic."""
+        if now_s < self._survey_at_s:
+            return self._usage
+
+        self._usage = f"{self.bytes:,} bytes are already"
+        sizes = {topic: message.size + _OVERHEAD_BYTES for topic, message in self._by_topic.items()}
+        if (prefix := find_commonest_prefix(sizes)) is not None:
+            self._usage += f", {prefix.size:,} of them under {quote_value(prefix.topic_filter)}"
+            self._survey_at_s = now_s + _SURVEY_INTERVAL_S
+        return self._usage
 
     def _delete(self, topic: str) -> None:
         if (message := self._by_topic.pop(topic, None)) is not None:

@@ -127,8 +127,8 @@ class Router:
             return
 
         text = (
-            f"{quote_value(message.topic)} is not retained: {self.retained.bytes:,} bytes are already; "
-            "raise retained_bytes_max in [mqtt]"
+            f"{quote_value(message.topic)} is not retained: {self.retained.describe_usage(time.monotonic())}; "
+            "clear unused topics with empty retained messages, or raise retained_bytes_max in [mqtt]"
         )
         self._denials.record_drop(text)
         if self._retained_log.try_acquire(time.monotonic()):
