@@ -15,6 +15,7 @@ Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 from __future__ import annotations
 
 import copy
+from bisect import bisect_left
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta, tzinfo
@@ -267,15 +268,22 @@ class AlarmTracker:
 
         `unmatched` has those of `stored` that are in the evaluated period. Only an open one without an event remains.
         """
-        by_time = {record.condition_since: record for record in stored}
+        by_time = {record.condition_since: record for record in sorted(stored, key=_rank_event_alarm)}
+        times = sorted(by_time)
+        evaluated = set(unmatched)
         new = []
         for occurrence in occurrences:
             since, until = _get_period(occurrence)
-            entry = by_time.pop(since, None)
+            entries = [by_time.pop(at) for at in _list_event_times(occurrence, times) if at in by_time]
+            entry = max(entries, key=_rank_event_alarm, default=None)
             if entry is None:
                 new.append(occurrence)
-            elif entry.condition_until is None or (until is not None and until < entry.condition_until):
+            elif entry.condition_until is None:
                 self._move(entry, occurrence)
+            elif until is not None:
+                has_earlier_match = entry in evaluated and since < entry.condition_since
+                if has_earlier_match or until < entry.condition_until:
+                    self._move(entry, occurrence)
 
         # Late events use up the rate limit of later ones. They take over those alarms, or the limit would not hold.
         displaced = [record for record in unmatched if record.condition_since in by_time]
@@ -493,6 +501,18 @@ def _is_same_alarm(entry: AlarmRecord, occurrence: Occurrence) -> bool:
     if until is None:
         return entry.condition_until is None
     return entry.condition_since <= until and since <= (entry.condition_until or since)
+
+
+def _list_event_times(occurrence: Occurrence, times: list[datetime]) -> list[datetime]:
+    """Return those of the sorted `times` that belong to an event. Its first match may have come after the others."""
+    since, _ = _get_period(occurrence)
+    end = since + max(timedelta(seconds=occurrence.alarm.merge_within_s), timedelta.resolution)
+    return times[bisect_left(times, since) : bisect_left(times, end)]
+
+
+def _rank_event_alarm(entry: AlarmRecord) -> tuple[bool, int]:
+    """An event from before `merge_within` was added may have several alarms. The open or else the last one goes on."""
+    return entry.condition_until is None, entry.alarm
 
 
 def _may_displace(entry: AlarmRecord, occurrence: Occurrence) -> bool:

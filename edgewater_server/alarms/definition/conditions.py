@@ -29,14 +29,15 @@ _FAST_QUERY_INTERVAL_S = 5.0
 _SOURCE_KEYS = ("reading", "stream")
 _TIMING_KEYS = ("for", "times", "holds", "ends_after")
 _HYSTERESIS_KEYS = ("ends_below", "ends_above")
+_EVENT_KEYS = ("lasts", "merge_within")
 
 
 class _Condition(Enum):
     """A kind of condition. Its value is the keys that may be used with it."""
 
-    THRESHOLD = (*_SOURCE_KEYS, "above", "below", *_HYSTERESIS_KEYS, *_TIMING_KEYS, "lasts")
-    EQUALS = ("equals", *_SOURCE_KEYS, *_TIMING_KEYS, "lasts")
-    NOT_EQUALS = ("not_equals", *_SOURCE_KEYS, *_TIMING_KEYS, "lasts")
+    THRESHOLD = (*_SOURCE_KEYS, "above", "below", *_HYSTERESIS_KEYS, *_TIMING_KEYS, *_EVENT_KEYS)
+    EQUALS = ("equals", *_SOURCE_KEYS, *_TIMING_KEYS, *_EVENT_KEYS)
+    NOT_EQUALS = ("not_equals", *_SOURCE_KEYS, *_TIMING_KEYS, *_EVENT_KEYS)
     NO_DATA = ("silent", *_SOURCE_KEYS, "together")
     RISE = ("rises", *_SOURCE_KEYS, "within", "for", "ends_after")
     FALL = ("falls", *_SOURCE_KEYS, "within", "for", "ends_after")
@@ -89,6 +90,9 @@ def parse_condition(table: TomlTable) -> dict[str, Any]:
     specific = _parse_specific_fields(table, condition)
     if "lasts" in table:
         specific |= _parse_event_fields(table, specific["condition"])
+    elif "merge_within" in table:
+        table.fail('merge_within needs lasts, which makes each match an event; add lasts = "5m"', "merge_within")
+
     common = {
         "reading": table.text("reading"),
         "stream": _parse_stream(table),
@@ -201,7 +205,13 @@ def _parse_event_fields(table: TomlTable, description: str) -> dict[str, Any]:
             )
 
     lasts_s = parse_seconds(table, "lasts", between=("1s", "1d"))
-    return {"lasts_s": lasts_s, "holds": False, "condition": f"{description} lasts {table.values['lasts']}"}
+    description += f" lasts {table.values['lasts']}"
+    merge_within_s = 0.0
+    if "merge_within" in table:
+        # A run is kept for at least a minute, for its rate limit. A longer period would need more state.
+        merge_within_s = parse_seconds(table, "merge_within", between=("0s", "1m"))
+        description += f" merge_within {table.values['merge_within']}"
+    return {"lasts_s": lasts_s, "merge_within_s": merge_within_s, "holds": False, "condition": description}
 
 
 def _list_stored_forms(table: TomlTable, key: str, state: object) -> list[float | str]:

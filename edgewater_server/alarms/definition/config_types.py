@@ -137,6 +137,8 @@ class AlarmRule:
     table: str = ""
     lasts_s: float = 0.0
     """How long an event, or a row of `table`, keeps the alarm open."""
+    merge_within_s: float = 0.0
+    """For how long after an event's first match further matches belong to that event."""
     every_s: float = 60.0
     condition: str = ""
     """A description of the condition, for display."""

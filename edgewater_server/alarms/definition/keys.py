@@ -56,6 +56,8 @@ CONDITION_KEYS = {
     "ends_after": "The delay before the alarm clears. With `table`, how long a row keeps it open.",
     "lasts": "Each matching reading is [an event](alarms.md#events) and raises its own alarm, which ends after this "
     'period, as in `"5m"`, or at the next match.',
+    "merge_within": 'With `lasts`, matches within this period of an event\'s first one, as in `"2s"`, belong to that '
+    "event and raise no further alarm. At most a minute.",
     "silent": 'A device sent nothing for that long, as in `"10m"`, or with `reading`, no value of that. With '
     '`"usual"`, it missed four of its usual intervals.',
     "together": 'Devices that fall silent together give one message for each `"site"` (the default) or '

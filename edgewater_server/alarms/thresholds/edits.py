@@ -156,4 +156,6 @@ def _digest_condition(rule: AlarmRule) -> str:
         settings.append("not_equals")
     if rule.is_event:
         settings += ["lasts", rule.lasts_s]
+    if rule.merge_within_s:
+        settings += ["merge_within", rule.merge_within_s]
     return hashlib.sha256(msgspec.json.encode(settings)).hexdigest()[:16]

@@ -21,7 +21,7 @@ RATE_LIMIT = f"{EVENT_BURST} alarms at once and then one a minute for each devic
 
 
 class _LimitedRun(NamedTuple):
-    rule: str
+    rule: AlarmRule
     unraised: int
     refilled_at: datetime
     """The ordered time, by the server's clock, at which the limit allows a whole burst again."""
@@ -33,31 +33,37 @@ class LimitedEvents:
     def __init__(self) -> None:
         self._runs: dict[SeriesKey, list[_LimitedRun]] = {}
 
-    def update(self, series: SeriesState) -> None:
-        """Take the current runs of a series."""
+    def update(self, series: SeriesState, rules: Iterable[AlarmRule]) -> None:
+        """Take the current runs of a series, which `rules` watch."""
         key = series.device, series.reading, series.stream
         self._runs.pop(key, None)
-        for name, run in series.runs.items():
-            if run.unraised and run.refilled_at and series.received:
+        for rule in rules:
+            run = series.runs.get(rule.name)
+            if run is not None and run.unraised and run.refilled_at and series.received:
                 refilled_at = series.received + (run.refilled_at - series.spans[-1][1])
-                self._runs.setdefault(key, []).append(_LimitedRun(name, run.unraised, refilled_at))
+                self._runs.setdefault(key, []).append(_LimitedRun(rule, run.unraised, refilled_at))
 
     def list_notices(self, now: datetime) -> list[Notice]:
         """Return one warning for each rule whose limit has not recovered at the ordered time `now`."""
+        rules: dict[str, AlarmRule] = {}
         counts = Counter[str]()
         devices = defaultdict[str, list[str]](list)
         for (device, _, _), runs in self._runs.items():
             for run in runs:
                 if now < run.refilled_at:
-                    counts[run.rule] += run.unraised
-                    devices[run.rule].append(device)
-        return [_describe_limited_rule(name, counts[name], devices[name]) for name in sorted(counts)]
+                    rules[run.rule.name] = run.rule
+                    counts[run.rule.name] += run.unraised
+                    devices[run.rule.name].append(device)
+        return [_describe_limited_rule(rules[name], counts[name], devices[name]) for name in sorted(counts)]
 
 
-def _describe_limited_rule(name: str, count: int, devices: list[str]) -> Notice:
+def _describe_limited_rule(rule: AlarmRule, count: int, devices: list[str]) -> Notice:
+    name = rule.name
+    remedy = "lengthen merge_within" if rule.merge_within_s else 'add merge_within = "2s"'
     text = (
         f"alarm {quote_value(name)} was not raised for {count:,} of the matching readings of {list_examples(devices)}, "
-        f"because its limit is {RATE_LIMIT}; if the reading is a state and not an event, remove lasts"
+        f"because its limit is {RATE_LIMIT}; if one event sends several messages, {remedy}; "
+        "if the reading is a state and not an event, remove lasts"
     )
     return Notice(level="warning", kind="limited alarm rule", name=name, text=text)
 

@@ -5,6 +5,7 @@ alarm when it has lasted long enough. Time alone can also change a run, through 
 
 With `lasts`, each matching value with a new time is an event, and starts a run that is an alarm at once. The rate of
 these alarms is limited by the values' own times, so a backlog or a second evaluation gives the same alarms.
+With `merge_within`, the matches that closely follow an event's first one are part of that event.
 
 A rule on a state (`AlarmRule.is_state`) takes texts as values too. The other rules skip them.
 
@@ -134,6 +135,10 @@ class ThresholdRun(msgspec.Struct, omit_defaults=True):
 
     def get_raise_time(self, alarm: AlarmRule) -> datetime:
         return self.since + self.skipped + timedelta(seconds=alarm.hold_s)
+
+    def get_merge_end(self, alarm: AlarmRule) -> datetime:
+        """Return the time from which a match is a new event."""
+        return self.since + self.skipped + timedelta(seconds=alarm.merge_within_s)
 
     def get_end_time(self, alarm: AlarmRule) -> datetime | None:
         if self.raised and alarm.lasts_s:
@@ -277,11 +282,13 @@ class SeriesState(msgspec.Struct, omit_defaults=True):
         return self._end_run(alarm, run.over, self.era, run.reason)
 
     def _raise_event(self, alarm: AlarmRule, at: datetime, value: float | str) -> Occurrence | None:
-        """Start a run for a matching value, unless it is a duplicate or over the limit. Return the alarm that ends."""
+        """Start a run for a matching value, unless it is a repeat or over the limit. Return the alarm that ends."""
         run = ThresholdRun(at, 0.0, raised=True, refilled_at=at + _EVENT_INTERVAL)
         run.set_trigger(alarm, value)
 
         previous = self.runs.get(alarm.name)
+        if previous is not None and alarm.merge_within_s and at < previous.get_merge_end(alarm):
+            return None
         if previous is not None and previous.refilled_at is not None and previous.refilled_at > at:
             if previous.since == at:
                 return None
