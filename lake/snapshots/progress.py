@@ -42,6 +42,7 @@ __all__ = [
     "SLOTS",
     "WAITS",
     "Backfill",
+    "KeyBacklog",
     "Progress",
     "ProgressStore",
     "Retention",
@@ -63,12 +64,20 @@ DEFINITION = "its definition"
 T = TypeVar("T")
 
 
+class KeyBacklog(msgspec.Struct, frozen=True):
+    """A key of a step, as in "device = 'pump'", and a lower bound of the number of its unread rows."""
+
+    label: str
+    rows: int
+
+
 class Backfill(msgspec.Struct, frozen=True):
     """How many input rows of its backlog a step has processed, and an estimate of the time that the rest takes."""
 
     done: int
     total: int
     left_s: int | None = None
+    largest: KeyBacklog | None = None
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

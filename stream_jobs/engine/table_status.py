@@ -6,8 +6,6 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
-import msgspec
-
 from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.status.notices import Notice
 from lake.derived.catalog_listing import list_entries
@@ -17,7 +15,7 @@ from lake.derived.sources import describe_source
 from lake.derived.status import TableStatus, list_notes, list_warnings, read_stored_status
 from lake.snapshots.catalog import CatalogEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.snapshots.progress import REFUSED, Progress
+from lake.snapshots.progress import REFUSED, Backfill, Progress
 from lake.snapshots.wide_view import WIDE
 from lake.transaction_log.clock_jumps import ClockHistory
 from lake.transaction_log.regions import BEFORE_ALL
@@ -25,7 +23,7 @@ from stream_jobs.jobs.final_definitions import find_first_open, get_final_s, pla
 from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, merge_omissions
 
 from .final_tables import IDLE_INTERVAL_S
-from .steps.status import read_step_status
+from .steps.status import describe_dominant_key, read_step_status
 
 __all__ = ["BATCH_STATUS", "VIEW_STATUS", "TableDescription", "describe_tables"]
 
@@ -78,6 +76,8 @@ class TableDescription:
         status = self.status
         notes = [*list_notes(status.progress), *self.missed_rows]
         warnings = self.warnings
+        if dominant_key := describe_dominant_key(status.progress.backfill):
+            warnings.append(dominant_key)
         for wait in self.waits:
             if wait["level"] == "warning":
                 warnings.append(wait["text"])
@@ -94,13 +94,19 @@ class TableDescription:
             "queries_see": status.queries_see,
             "is_behind": status.is_behind,
             "lag_s": self.find_lag_s(now_us),
-            "backfill": msgspec.to_builtins(status.progress.backfill),
+            "backfill": _format_backfill(status.progress.backfill),
             "horizon_us": None if status.progress.horizon == BEFORE_ALL else status.progress.horizon,
             "waiting_for": [*status.waiting_for],
             "problem": status.problem,
             "warnings": warnings,
             "notes": notes,
         }
+
+
+def _format_backfill(backfill: Backfill | None) -> dict[str, int | None] | None:
+    if backfill is None:
+        return None
+    return {"done": backfill.done, "total": backfill.total, "left_s": backfill.left_s}
 
 
 def describe_tables(snapshot: InternalSnapshot, clock: ClockHistory | None = None) -> list[TableDescription]:

@@ -13,6 +13,7 @@ from edgewater.system.clock import Clock
 from edgewater.text.units import format_duration
 from lake.commits import Commits
 from lake.derived.status import list_notes
+from stream_jobs.engine.steps.status import describe_dominant_key
 from stream_jobs.engine.table_status import TableDescription, describe_tables
 from stream_jobs.jobs.final_definitions import get_final_s
 
@@ -33,6 +34,9 @@ def _list_notices(tables: list[TableDescription]) -> Iterator[Notice]:
     for table in tables:
         name = table.entry.name
         job = table.entry.job_name
+        if dominant_key := describe_dominant_key(table.status.progress.backfill):
+            text = f"table {name} of job {job}: {dominant_key}"[:_TEXT_CHARACTERS_MAX]
+            yield Notice(level="warning", kind="backlog", name=name, text=text, job=job)
         if notes := list_notes(table.status.progress):
             text = f"table {name} of job {job}: {'; '.join(notes)}"[:_TEXT_CHARACTERS_MAX]
             yield Notice(level="note", kind="results", name=name, text=text, job=job)
@@ -42,7 +46,7 @@ class TableWatch(PeriodicCheck):
     """Watches the stored, final and keyed tables of the job with the id `job`, or of all jobs if that is None.
 
     `tables` has an entry for each. `problem` is why it is paused or failing, and `notes` says how it is incomplete or
-    far behind. `notices` says where retention limits what the tables cover.
+    far behind. `notices` says where retention limits what the tables cover, and which key delays a step.
     """
 
     def __init__(self, lake: Commits, clock: Clock, job: str | None) -> None:

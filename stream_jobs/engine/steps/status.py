@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from edgewater.errors import RejectError
+from edgewater.text.units import format_duration
 from lake.derived.horizons import read_retentions
 from lake.derived.status import TableStatus
 from lake.snapshots.catalog import CatalogEntry
@@ -18,11 +19,19 @@ from lake.transaction_log.regions import merge_spans
 from .protocol import StepDescription
 from .step_input import check_step_input, plan_step_input
 
-__all__ = ["QUERIES_SEE", "REPORTED_SPANS_MAX", "combine_progress", "describe_step_refresh", "read_step_status"]
+__all__ = [
+    "QUERIES_SEE",
+    "REPORTED_SPANS_MAX",
+    "combine_progress",
+    "describe_dominant_key",
+    "describe_step_refresh",
+    "read_step_status",
+]
 
 QUERIES_SEE = "results within seconds"
 REPORTED_SPANS_MAX = 4
 _ESTIMATE_AGE_MAX_US = 120_000_000
+_LONG_BACKLOG_S = 60
 
 
 def describe_step_refresh(key: Sequence[str], *, is_batch: bool) -> str:
@@ -59,10 +68,27 @@ def _combine_backfills(slots: Sequence[Progress], now_us: int) -> Backfill | Non
         return None
 
     is_stopped = any(slot.error or now_us > slot.refreshed_us + _ESTIMATE_AGE_MAX_US for _, slot in unfinished)
+    largest_keys = [counts.largest for counts, _ in unfinished if counts.largest]
     return Backfill(
         done=sum(counts.done for counts, _ in counted),
         total=sum(counts.total for counts, _ in counted),
         left_s=None if is_stopped else max(counts.left_s or 0 for counts, _ in unfinished),
+        largest=max(largest_keys, key=lambda key: key.rows, default=None),
+    )
+
+
+def describe_dominant_key(backfill: Backfill | None) -> str:
+    """Return a warning if one key has most of a long backlog, or else an empty string."""
+    if backfill is None or backfill.largest is None or backfill.left_s is None:
+        return ""
+    unread = backfill.total - backfill.done
+    if backfill.left_s <= _LONG_BACKLOG_S or 2 * backfill.largest.rows <= unread:
+        return ""
+
+    return (
+        f"one key ({backfill.largest.label}) has {100 * backfill.largest.rows // unread}% of the {unread:,} rows that "
+        f"its step has yet to process, so other keys' new results can wait for {format_duration(backfill.left_s)}; "
+        "if a device sends too often, fix it or filter the step's input"
     )
 
 
