@@ -1,12 +1,14 @@
 """Compare the rows per CPU second of `key=` steps with those of Bytewax, for four kinds of state.
 
     python benchmarks/stateful_steps.py [--peers PYTHON] [--runs 5] [--scale 1]
+    python benchmarks/stateful_steps.py --release cf45a514
     python benchmarks/stateful_steps.py --quick
 
 Both run the same function on the same rows. Edgewater reads them from a lake, and commits its results and checkpoints
 to it. Bytewax has its input and output in memory, which favours it. It runs with and without its recovery store.
 
 `--peers` names a Python interpreter that has Bytewax (see `jobs.py`). Without it, only Edgewater runs.
+`--release` instead compares this code with an earlier release, in pairs of processes whose order alternates.
 The exit status is 1 if a program misses rows or results.
 """
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 import argparse
 import inspect
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -32,10 +35,17 @@ from edgewater import Job
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from lake.commits import open_commits
 from tests.support.data.keyed_steps import catch_up, start_steps
+from tests.support.services.released_wheels import unpacked_release
 
 FIRST_US = 1_790_000_000_000_000
 DEVICES = 1000
 TIMEOUT_S = 600.0
+MEASURE_CASES = """
+import json, runpy, sys
+import edge_agent, edgewater, edgewater_server, lake, stream_jobs  # Before the script puts the checkout first.
+
+print(json.dumps(runpy.run_path(sys.argv[1])["measure_cases"](float(sys.argv[2]))))
+"""
 BYTEWAX = """
 import copy, json, sys, tempfile, time
 from datetime import datetime, timezone
@@ -159,9 +169,54 @@ def measure_bytewax(python: Path, case: Case) -> list[float]:
     return [case.rows / seconds for seconds, _ in measurements]
 
 
+def warm_up() -> None:
+    measure_edgewater(list_cases(0.01)[2])  # This loads the libraries.
+    tune_garbage_collector()  # As a worker does.
+
+
+def measure_cases(scale: float) -> list[float]:
+    warm_up()
+    return [measure_edgewater(case) for case in list_cases(scale)]
+
+
+def measure_source(source: Path, scale: float) -> list[float]:
+    """Return the rows per CPU second of each case, with the packages in `source`."""
+    command = [sys.executable, "-P", "-c", MEASURE_CASES, __file__, str(scale)]
+    output = subprocess.check_output(command, env={**os.environ, "PYTHONPATH": str(source)}, timeout=TIMEOUT_S)
+    return json.loads(output)
+
+
+def compare_with_release(release: str, runs: int, scale: float) -> None:
+    sources = [Path(__file__).resolve().parents[1], unpacked_release(release)]
+    rates: dict[Path, list[list[float]]] = {source: [] for source in sources}
+    for run in range(runs):
+        for source in reversed(sources) if run % 2 else sources:
+            rates[source].append(measure_source(source, scale))
+
+    print(row("rows per CPU second", "this code", release, "ratio", "lowest", "highest"), row(*["---"] * 6), sep="\n")
+    for number, case in enumerate(list_cases(scale)):
+        current, released = ([run[number] for run in rates[source]] for source in sources)
+        ratios = [ours / theirs for ours, theirs in zip(current, released, strict=True)]
+        print(row(case.title, median(current), median(released), median(ratios), min(ratios), max(ratios)))
+
+
+def compare_with_bytewax(python: Path | None, runs: int, scale: float) -> None:
+    warm_up()
+    print(row("rows per CPU second", "Edgewater", "Bytewax", "ratio", "Bytewax without recovery", "ratio"))
+    print(row(*["---"] * 6))
+    for case in list_cases(scale):
+        rates = []
+        for _ in range(runs):
+            peer = measure_bytewax(python, case) if python else [None, None]
+            rates.append([measure_edgewater(case), *peer])
+        ours, durable, volatile = map(median, zip(*rates, strict=True))
+        print(row(case.title, ours, durable, ours / durable, volatile, ours / volatile), flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--peers", type=Path, help="a Python that has Bytewax")
+    parser.add_argument("--release", metavar="COMMIT", help="compare with this release instead")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of rows")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
@@ -169,17 +224,11 @@ def main() -> None:
     if arguments.quick:
         arguments.runs = 1
         arguments.scale = 0.01
-    measure_edgewater(list_cases(0.01)[2])  # This loads the libraries.
-    tune_garbage_collector()  # As a worker does.
-    print(row("rows per CPU second", "Edgewater", "Bytewax", "ratio", "Bytewax without recovery", "ratio"))
-    print(row(*["---"] * 6))
-    for case in list_cases(arguments.scale):
-        runs = []
-        for _ in range(arguments.runs):
-            peer = measure_bytewax(arguments.peers, case) if arguments.peers else [None, None]
-            runs.append([measure_edgewater(case), *peer])
-        ours, durable, volatile = map(median, zip(*runs, strict=True))
-        print(row(case.title, ours, durable, ours / durable, volatile, ours / volatile), flush=True)
+
+    if arguments.release:
+        compare_with_release(arguments.release, arguments.runs, arguments.scale)
+    else:
+        compare_with_bytewax(arguments.peers, arguments.runs, arguments.scale)
     print("\neach key and each result is there")
 
 
