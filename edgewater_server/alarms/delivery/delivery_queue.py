@@ -12,7 +12,7 @@ backoff, and is listed in `problems` meanwhile. A refused message delays only th
 messages of an open alarm are never abandoned; those of a closed one are after the receiver's `keep` time.
 A message that may have arrived counts as refused, but is repeated less often (see `retries.py`).
 
-Limits: BATCH_MESSAGES_MAX messages per destination and attempt.
+A flapping alarm holds back no other: see `budgets.py` for people, and `batches.py` for programs.
 """
 
 from __future__ import annotations
@@ -21,18 +21,22 @@ import logging
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import Enum, auto
 
+from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock
-from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.definition.config_types import AlarmRule, Receiver
+from edgewater_server.alarms.occurrence import AlarmKey
 from edgewater_server.alarms.receivers import Transport, deliver
 from edgewater_server.alarms.receivers.failures import UnconfirmedError, describe_delivery_error
 from edgewater_server.alarms.tracker import AlarmTracker
 
+from .batches import choose_for_person, choose_for_program
+from .budgets import Budget, HourlyBudgets, choose_budget
 from .destinations import Destination
+from .flapping import describe_flapping, find_backlogged_keys
 from .lamps import LitLamps
 from .notification import Notification, Outcome
 from .outbox import NotificationOutbox
@@ -43,9 +47,7 @@ __all__ = ["DeliveryAttempt", "NotificationSender", "run_in_thread"]
 _log = logging.getLogger("edgewater.alarms")
 
 BATCH_DELAY_S = 10.0
-BATCH_MESSAGES_MAX = 1000
 _STALLED_AFTER_S = 60.0
-_HOUR_S = 3600.0
 
 
 class DeliveryAttempt:
@@ -90,34 +92,17 @@ def run_in_thread(attempt: DeliveryAttempt) -> None:
     threading.Thread(target=attempt.run, name=f"to-{attempt.receiver.name}", daemon=True).start()
 
 
-class _Budget(Enum):
-    """Each allows `per_hour` messages, so that less urgent alarms cannot use up those of more urgent ones."""
-
-    CRITICAL = auto()
-    ORDINARY = auto()
-    LATE = auto()
-
-
-def _choose_budget(receiver: Receiver, messages: list[Notification]) -> _Budget:
-    """Return the budget that pays for sending `messages` together."""
-    if not receiver.is_person:
-        return _Budget.ORDINARY
-    current = [message for message in messages if not message.is_late]
-    if not current:
-        return _Budget.LATE
-    return _Budget.CRITICAL if any(message.is_critical for message in current) else _Budget.ORDINARY
-
-
 @dataclass(slots=True)
 class _Queue:
     """The delivery state of one destination."""
 
     settings: Receiver | None = None
     attempt: DeliveryAttempt | None = None
+    attempt_budget: Budget = Budget.ORDINARY
     failure: Retry | None = None
     refusals: dict[str, Retry] = field(default_factory=dict)
     """The refused and the unconfirmed messages, by id."""
-    sent_s: dict[_Budget, deque[float]] = field(default_factory=lambda: defaultdict(deque))
+    budgets: HourlyBudgets = field(default_factory=HourlyBudgets)
 
     def apply_settings(self, settings: Receiver) -> None:
         """Retry at once after an edit of the settings, which may have been the remedy."""
@@ -126,12 +111,6 @@ class _Queue:
             for retry in filter(None, (self.failure, *self.refusals.values())):
                 retry.due_s = float("-inf")
         self.settings = settings
-
-    def is_below_rate_limit(self, per_hour: int, now_s: float, budget: _Budget) -> bool:
-        sent_s = self.sent_s[budget]
-        while sent_s and sent_s[0] < now_s - _HOUR_S:
-            sent_s.popleft()
-        return not per_hour or len(sent_s) < per_hour
 
     def get_problem(self) -> Retry | None:
         return self.failure or min(self.refusals.values(), key=lambda retry: retry.since_s, default=None)
@@ -147,12 +126,31 @@ class NotificationSender:
     def __init__(self, clock: Clock, start: Callable[[DeliveryAttempt], None] = run_in_thread) -> None:
         self._clock = clock
         self._start = start
+        self._rules: Mapping[str, AlarmRule] = {}
         self._queues: dict[Destination, _Queue] = {}
         self._made_s: dict[str, float] = {}
         """When each waiting alarm message was made, by id. This outlasts a reload of the outbox."""
         self.problems: dict[str, tuple[datetime, str]] = {}
         self.recovered: set[str] = set()
         """The receivers whose last problem has ended with a delivery, and not with an edit."""
+
+    def set_rules(self, rules: Mapping[str, AlarmRule]) -> None:
+        """Switch to these rules, by name."""
+        self._rules = rules
+
+    def list_notices(self, outbox: NotificationOutbox) -> list[Notice]:
+        """Return the warnings about flapping alarms."""
+        now_s = self._clock.monotonic_s()
+        keys = defaultdict[str, set[AlarmKey]](set)
+        for destination, queue in self._queues.items():
+            if not outbox.book.is_current(destination):
+                continue
+            receiver = outbox.book[destination]
+            if receiver.is_person:
+                keys[receiver.name] |= queue.budgets.find_limited_keys(receiver.per_hour, now_s)
+            else:
+                keys[receiver.name] |= find_backlogged_keys(outbox.waiting[destination].values(), self._made_s, now_s)
+        return describe_flapping(keys, self._rules)
 
     def has_unblocked_messages(self, outbox: NotificationOutbox) -> bool:
         """Return True if an alarm's message was waiting for an attempt that has ended since `collect_outcomes()`."""
@@ -245,13 +243,14 @@ class NotificationSender:
                 self._note_refusal(queue, message, outcome.answer, outbox, now).postpone(now_s)
             else:
                 outbox.record_outcome(message, outcome.answer, now)
+                queue.budgets.count_alarm(attempt.receiver, message, now_s)
                 if destination.receiver in self.problems:
                     self.recovered.add(destination.receiver)
 
         if is_finished:
             queue.attempt = None
             if attempt.is_any_accepted and attempt.error is None:
-                queue.sent_s[_choose_budget(attempt.receiver, attempt.messages)].append(now_s)
+                queue.budgets.spend(queue.attempt_budget, now_s)
 
         error = attempt.error if is_finished else None
         is_stalled = not is_finished and now_s > attempt.last_progress_s + _STALLED_AFTER_S
@@ -322,7 +321,8 @@ class NotificationSender:
             messages = [message for message in waiting.values() if not message.is_held]
             messages.sort(key=lambda item: (item.through is not None, item.is_late, item.position))
             due = _select_due(receiver, queue, messages, tracker, now, now_s)
-            fresh = [message for message in due if message.id not in queue.refusals]
+            is_limited = self._make_limit_check(receiver, queue, now_s)
+            fresh = [message for message in due if message.id not in queue.refusals and not is_limited(message)]
             if receiver.is_person and fresh and now_s - self._made_s[fresh[0].id] < BATCH_DELAY_S:
                 continue  # More alarms may follow, which then share one message.
 
@@ -333,11 +333,34 @@ class NotificationSender:
                 outbox.record_outcome(message, reason, now)
 
             remaining = [message for message in due if message.id in waiting]
-            if due := _choose_batch(receiver, queue, remaining, now_s):
-                queue.attempt = DeliveryAttempt(receiver, due[:BATCH_MESSAGES_MAX], self._clock)
-                for message in queue.attempt.messages:
-                    message.is_untried = False
-                self._start(queue.attempt)
+            if receiver.is_person:
+                batch = choose_for_person(remaining, queue.refusals, now_s, is_limited)
+            else:
+                batch = choose_for_program(receiver, remaining, queue.refusals, now_s)
+            if batch:
+                queue.attempt_budget = choose_budget(receiver, [item for item in batch if not is_limited(item)])
+                self._start_attempt(queue, receiver, batch)
+
+    def _make_limit_check(self, receiver: Receiver, queue: _Queue, now_s: float) -> Callable[[Notification], bool]:
+        """Return a test for the messages that have used up their share of `per_hour`, and may only accompany others."""
+        has_late_allowance = queue.budgets.has_allowance(Budget.LATE, receiver.per_hour, now_s)
+        flapping = queue.budgets.find_limited_keys(receiver.per_hour, now_s)
+
+        def is_limited(message: Notification) -> bool:
+            if not (receiver.is_person and message.number):
+                return False
+            if message.is_late:
+                return not has_late_allowance
+            rule = self._rules.get(message.fields["alarm"])
+            return message.key in flapping and not (rule is not None and rule.is_event)
+
+        return is_limited
+
+    def _start_attempt(self, queue: _Queue, receiver: Receiver, batch: list[Notification]) -> None:
+        for message in batch:
+            message.is_untried = False
+        queue.attempt = DeliveryAttempt(receiver, batch, self._clock)
+        self._start(queue.attempt)
 
     def _update_creation_times(self, outbox: NotificationOutbox) -> None:
         """Note when each new message of an alarm was made, and forget those that no longer wait."""
@@ -358,16 +381,17 @@ def _select_due(
     receiver: Receiver, queue: _Queue, waiting: list[Notification], tracker: AlarmTracker, now: datetime, now_s: float
 ) -> list[Notification]:
     """Return the messages that may be sent now, given rate limits, quiet hours and mutes."""
-    has_allowance = {budget: queue.is_below_rate_limit(receiver.per_hour, now_s, budget) for budget in _Budget}
+    has_allowance = {budget: queue.budgets.has_allowance(budget, receiver.per_hour, now_s) for budget in Budget}
     if not receiver.is_person:
-        return waiting if has_allowance[_Budget.ORDINARY] else []
+        return waiting if has_allowance[Budget.ORDINARY] else []
 
     is_quiet = receiver.quiet is not None and now in receiver.quiet
     due = []
     for message in waiting:
         is_muted = tracker.is_muted(message.number, message.key, now)
         may_disturb = message.is_critical or not is_quiet
-        is_allowed = message.is_late or has_allowance[_choose_budget(receiver, [message])]  # See `_choose_batch()`.
+        # A late message may accompany others when its own budget is spent.
+        is_allowed = message.is_late or has_allowance[choose_budget(receiver, [message])]
         if is_allowed and may_disturb and not is_muted:
             due.append(message)
     return due
@@ -414,35 +438,3 @@ def _find_obsolete(
         elif receiver.over and message.is_end and lamps.is_lit(receiver, message):
             obsolete.append((message, "another alarm lasts"))
     return obsolete
-
-
-def _choose_batch(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:
-    """Return the messages of the next attempt. Once their budget is spent, late ones only accompany current ones."""
-    batch = _hold_back_refused(receiver, queue, due, now_s)
-    is_all_late = all(message.is_late for message in batch)
-    if is_all_late and not queue.is_below_rate_limit(receiver.per_hour, now_s, _Budget.LATE):
-        return _hold_back_refused(receiver, queue, [message for message in due if not message.is_late], now_s)
-    return batch
-
-
-def _hold_back_refused(receiver: Receiver, queue: _Queue, due: list[Notification], now_s: float) -> list[Notification]:
-    """Leave out the refused messages that are not due again, and those that could overtake an earlier one."""
-    fresh: list[Notification] = []
-    retried: list[Notification] = []
-    busy_numbers: set[str] = set()
-    for message in due:
-        refusal = queue.refusals.get(message.id)
-        if message.number in busy_numbers:
-            continue
-        if refusal is None:
-            fresh.append(message)
-        elif now_s >= refusal.due_s:
-            retried.append(message)
-        # These may refuse a start and accept its end, so they get one message of an alarm in each attempt.
-        if message.number and (refusal is not None or receiver.kind in ("http", "mqtt", "kafka")):
-            busy_numbers.add(message.number)
-
-    # A combined message is refused as a whole, so a text that was refused is not combined with new ones.
-    if receiver.is_person:
-        return fresh or retried
-    return [*retried, *fresh]
