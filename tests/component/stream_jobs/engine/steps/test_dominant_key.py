@@ -8,11 +8,16 @@ import time
 import pytest
 
 from edgewater.cli.main import main
+from edgewater_server.console.access.overview import build_limited_overview
+from edgewater_server.console.monitoring.delays import list_delays
+from edgewater_server.console.monitoring.overview import build_overview
+from edgewater_server.status.report import build_status_report
 from lake.snapshots.progress import find_slot
 from stream_jobs.engine.steps import step_input
 from stream_jobs.hosting.table_watch import TableWatch
 from tests.component.stream_jobs.engine.steps.test_backfill import SlowJob
 from tests.support.data.keyed_steps import catch_up, read_status
+from tests.unit.edgewater_server.status.test_warnings import observed
 
 
 @pytest.fixture(autouse=True)
@@ -75,6 +80,19 @@ def test_share_is_that_of_all_processes(harness):
         run(engine)
     assert read_status(harness).progress.backfill.total == 22_500
     assert not list_warnings(harness)
+
+
+def test_limited_viewer_does_not_see_the_key(harness):
+    send(harness, looping=9000, good=1)
+    run(harness.start(SlowJob(harness).job))
+    watch = TableWatch(harness.lake, harness.clock, None)
+    watch.check()
+
+    observation = observed(worker={"kind": "worker", "notices": watch.notices})
+    report = build_status_report(observation, None)
+    overview = build_overview(report) | {"delays": list_delays(report, observation)}
+    assert "looping" in str(overview)
+    assert "looping" not in str(build_limited_overview(overview, [], []))
 
 
 def test_jobs_list_has_the_warning_only_while_the_step_advances(harness, tmp_path, capsys):
