@@ -37,7 +37,7 @@ class Evaluation:
     rows: list[pa.Table] = field(default_factory=list)
     done: list[Span] = field(default_factory=list)
     failed: list[Span] = field(default_factory=list)
-    error: str = ""
+    error: RejectError | None = None
 
 
 def find_cuts(slicer: Slicer, region: Region, rows_max: int | None) -> list[int]:
@@ -121,7 +121,7 @@ def evaluate_parts(
         try:
             evaluation.rows.append(slicer.run(cast_results(slicer.select(part), columns)))
         except RejectError as error:
-            evaluation.error = str(error)
+            evaluation.error = error
             may_retry = queries + len(pending) < _QUERIES_MAX and has_time_left()
             if may_retry and (halves := _halve(slicer, part)):
                 pending.extend(halves)

@@ -6,6 +6,7 @@ as current as the rows under them, also while no engine runs, and nothing is wri
 Limits: full refreshes, windows of more than a day, and tables that are paused or failing show their stored rows.
 So do results that a refresh has just frozen, for the moment until that refresh is published. After an edit of the
 query or of a lookup table that changes the carried rows, a table shows its stored rows until its next refresh.
+A failure that no refresh has recorded yet is found by probes, after a query has failed (see `last_good_results.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from lake.derived.plan import Plan
 from lake.derived.planner import plan_in_snapshot
 from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
+from lake.query.limits import QueryLimits
 from lake.snapshots.catalog import CatalogEntry
 from lake.snapshots.merged_table import MergedTable, name_stored_rows
 from lake.snapshots.progress import Progress
@@ -46,9 +48,13 @@ def plan_stored_table(snapshot: InternalSnapshot, entry: CatalogEntry, progress:
 
 
 class Merger:
-    """Builds the merged views of one snapshot, each at most once."""
+    """Builds the merged views of one snapshot, each at most once.
 
-    def __init__(self, snapshot: InternalSnapshot) -> None:
+    With `probe_limits`, it computes the pending results of each table first, and shows the stored rows if that fails.
+    """
+
+    def __init__(self, snapshot: InternalSnapshot, probe_limits: QueryLimits | None = None) -> None:
+        self._probe_limits = probe_limits
         self._snapshot = snapshot
         self._entries = {entry.name: entry for entry in snapshot.catalog if entry.kind == "stored"}
         self._merged: dict[str, MergedTable | None] = {}
@@ -121,8 +127,10 @@ class Merger:
         if problem := explain_hidden_columns(snapshot, entry.name, plan.time, progress, (c.name for c in columns)):
             raise RejectError(problem)
         select = recomputed = cast_results(slicer.select(changed), columns)
-        if plan.unguarded_sql:  # A row without a zone must fail here, and not in the reader's query.
-            slicer.run(f"SELECT count(COLUMNS(*)) FROM ({select})")  # noqa: S608 - the user's query
+        if self._probe_limits is not None and exists:
+            slicer.with_limits(self._probe_limits).probe(select)
+        elif plan.unguarded_sql:  # A row without a zone must fail here, and not in the reader's query.
+            slicer.probe(select)
 
         # The stored rows still answer for everything outside the changed region.
         if exists and changed != EVERYTHING:

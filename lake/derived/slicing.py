@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import copy
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -94,7 +95,7 @@ class Slicer:
         self._table = table
         self.snapshot = snapshot
         self.plan = plan
-        self._limits = limits
+        self.limits = limits
         self._keep_from = progress.keep_from
         has_carry = progress.horizon > BEFORE_ALL and any(scan.neighbors for scan in plan.scans)
         if carry is None:
@@ -104,6 +105,24 @@ class Slicer:
             for source, rows in carry.items()
         }
         """The relations that the SQL from this object reads besides those of the snapshot, by source."""
+
+    def with_limits(self, limits: QueryLimits) -> Slicer:
+        slicer = copy.copy(self)
+        slicer.limits = limits
+        return slicer
+
+    def with_filter(self, sources: Collection[str], condition: str) -> Slicer:
+        """Return a slicer in which these sources have only the rows that meet the SQL `condition`."""
+        scans = []
+        for scan in self.plan.scans:
+            source = scan.source
+            if source.name in sources:
+                source = replace(source, select=f"FROM ({source.select}) WHERE {condition}")
+            scans.append(replace(scan, source=source))
+
+        slicer = copy.copy(self)
+        slicer.plan = replace(self.plan, scans=tuple(scans))
+        return slicer
 
     def find_affected(self, find_changes: Callable[[str], Region]) -> Region:
         """Return the results that can differ after the changes that `find_changes` returns for each table."""
@@ -124,8 +143,11 @@ class Slicer:
 
     def select(self, region: Region, inputs: Mapping[str, Region] | None = None) -> str:
         """Return a SELECT of the results in `region`, computed from `inputs` or else from the rows that they need."""
-        sql = f"FROM ({self.plan.sql}) WHERE {self.build_result_condition(region)}"
-        return self.bind(sql, self.find_needed(region) if inputs is None else inputs)
+        return self.bind(self.select_unbound(region), self.find_needed(region) if inputs is None else inputs)
+
+    def select_unbound(self, region: Region) -> str:
+        """Return a SELECT of the results in `region`, whose sources `bind()` has yet to define."""
+        return f"FROM ({self.plan.sql}) WHERE {self.build_result_condition(region)}"
 
     def build_result_condition(self, region: Region) -> str:
         """Return SQL that is true for the results in `region`."""
@@ -149,11 +171,16 @@ class Slicer:
     def run(self, sql: str) -> pa.Table:
         """Run SQL from `select()` or `bind()`."""
         try:
-            return run_in_plan_zone(self.snapshot, self.plan, sql, self._limits, [*self.carried.values()])
+            return run_in_plan_zone(self.snapshot, self.plan, sql, self.limits, [*self.carried.values()])
         except RejectError as error:
             # DuckDB's excerpt would show the rewritten query, which the user has never seen.
             error.args = (explain_overflow(str(error).partition("\nLINE ")[0].rstrip()),)
             raise
+
+    def probe(self, sql: str) -> None:
+        """Compute every value of a SELECT from `select()` or `bind()`, only to raise its error."""
+        # A count would let DuckDB skip the columns that cannot be NULL.
+        self.run(f"SELECT max(hash(COLUMNS(*))) FROM ({sql})")  # noqa: S608 - the user's query
 
     def find_columns(self) -> tuple[Column, ...]:
         """Return the columns in which the results are stored. Raise RejectError if the lake cannot store one."""

@@ -76,7 +76,7 @@ class SnapshotPlanner:
 
         return explain_expired_scan(snapshot, table, earliest)
 
-    def create_merger(self, snapshot: InternalSnapshot) -> MergedViews:
+    def create_merger(self, snapshot: InternalSnapshot, probe_limits: QueryLimits | None = None) -> MergedViews:
         from lake.derived.merging import Merger
 
-        return Merger(snapshot)
+        return Merger(snapshot, probe_limits)

@@ -28,7 +28,7 @@ from lake.query.limits import QueryLimits, QuerySize
 from lake.query.result import BatchStream
 from lake.query.turns import large_queries
 
-__all__ = ["count_lost_s", "run_attempts", "stream_attempts"]
+__all__ = ["count_lost_s", "read_ahead", "run_attempts", "stream_attempts"]
 
 _AHEAD_ROWS = 65_536
 _AHEAD_BYTES = 8_000_000
@@ -143,7 +143,7 @@ def _generate_result(
                             "repeated with more; add ORDER BY, or query less at once"
                         )
 
-                    ahead, is_complete = _read_ahead(items)
+                    ahead, is_complete = read_ahead(items)
                     if not is_complete:
                         for item in chain(_drain(ahead), items):
                             checksums.append(_compute_checksum(item))
@@ -166,7 +166,7 @@ def _list_schema_and_batches(result: BatchStream) -> Iterator[pa.Schema | pa.Rec
     yield from result
 
 
-def _read_ahead(items: Iterator[pa.Schema | pa.RecordBatch]) -> tuple[deque[pa.Schema | pa.RecordBatch], bool]:
+def read_ahead(items: Iterator[pa.Schema | pa.RecordBatch]) -> tuple[deque[pa.Schema | pa.RecordBatch], bool]:
     """Return the next items, and whether they are the last."""
     ahead: deque[pa.Schema | pa.RecordBatch] = deque()
     rows = 0

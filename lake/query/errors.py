@@ -24,14 +24,18 @@ __all__ = [
     "QueryCancelledError",
     "QueryTimeoutError",
     "QueryTooLargeError",
+    "QueryValueError",
     "UnknownColumnError",
     "UnknownFunctionError",
     "UnknownTableError",
     "build_query_error",
     "build_timeout_error",
+    "choose_query_remedy",
     "explain_query_error",
     "find_unknown_table",
     "is_out_of_memory",
+    "is_value_error",
+    "summarize_error",
 ]
 
 NAMES_MAX = 40
@@ -53,6 +57,8 @@ _DAMAGED_FILE = re.compile(
 )
 """What DuckDB and pyarrow say about damaged files. Several of these messages do not name the file."""
 _UNSIGNED_OVERFLOW = re.compile(r"Type UINT128 with value (\d+) can't be cast .* type INT128")
+_VALUE_ERROR = re.compile(r"\s*(?:Conversion|Out of Range|Invalid Input) Error: ")
+_POSITION = re.compile(r"^LINE \d+:.*(?:\n *\^+ *$)?", re.MULTILINE)
 _ERROR_PREFIX = re.compile(r"(?:Catalog|Binder|Parser|Conversion|Invalid Input|Out of Range|Not implemented) Error: ")
 
 
@@ -66,6 +72,10 @@ class QueryTimeoutError(RejectError):
 
 class QueryTooLargeError(RejectError):
     """A query needs more memory or temporary disk space than it is allowed. Query less at once, or raise the limit."""
+
+
+class QueryValueError(RejectError):
+    """A query cannot compute with a value, such as a number that is too large for the type to which it is cast."""
 
 
 class UnknownColumnError(RejectError):
@@ -102,7 +112,21 @@ def build_query_error(reason: str, message: str) -> RejectError:
         return UnknownTableError(message, table)
     if _UNKNOWN_FUNCTION.search(reason):
         return UnknownFunctionError(message)
+    if is_value_error(reason):
+        return QueryValueError(message)
     return RejectError(message)
+
+
+def summarize_error(message: str) -> str:
+    """Return the message of a query's error in one line, without its excerpt of the SQL."""
+    lines = _POSITION.sub("", message).splitlines()
+    return "; ".join(line.strip() for line in lines if line.strip())
+
+
+def choose_query_remedy(message: str) -> str:
+    """Return the edit that lets a query accept the value in the message of a QueryValueError."""
+    is_too_large = "out of range" in message or "Overflow" in message
+    return "keep DOUBLE in the query" if is_too_large else "let the query handle this value"
 
 
 def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
@@ -114,6 +138,11 @@ def build_timeout_error(limits: QueryLimits) -> QueryTimeoutError:
 def is_out_of_memory(reason: str) -> bool:
     """Return True if DuckDB's `reason` says that it ran out of memory or temporary disk space."""
     return reason.lstrip().startswith(("Out of Memory Error", "std::bad_alloc"))
+
+
+def is_value_error(reason: str) -> bool:
+    """Return True if DuckDB's `reason` says that it cannot compute with a value."""
+    return _VALUE_ERROR.match(reason) is not None and _DAMAGED_FILE.search(reason) is None
 
 
 def find_unknown_table(reason: str) -> str:

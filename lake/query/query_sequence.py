@@ -24,12 +24,12 @@ from lake.query.engine import (
     stream_query,
 )
 
-__all__ = ["run_sequence", "stream_sequence"]
+__all__ = ["PreparedQuery", "run_sequence", "stream_sequence"]
 
-_Query: TypeAlias = tuple[list[Relation], str, QueryParameters | None, QueryLimits]
+PreparedQuery: TypeAlias = tuple[list[Relation], str, QueryParameters | None, QueryLimits]
 
 
-def run_sequence(queries: Sequence[_Query], limits: QueryLimits) -> pa.Table:
+def run_sequence(queries: Sequence[PreparedQuery], limits: QueryLimits) -> pa.Table:
     """Return the rows of one or more queries. Raise LimitError if together they are too large for `limits`."""
     if len(queries) == 1:
         # Unlike a stream, this can be repeated with more memory even if its rows have no defined order.
@@ -40,7 +40,7 @@ def run_sequence(queries: Sequence[_Query], limits: QueryLimits) -> pa.Table:
 
 
 @contextmanager
-def stream_sequence(queries: Sequence[_Query], batch_rows: int) -> Iterator[ResultStream]:
+def stream_sequence(queries: Sequence[PreparedQuery], batch_rows: int) -> Iterator[ResultStream]:
     """Like `stream_query()`, for one or more queries. Each starts when the rows of the previous one have been read."""
     with closing(_generate_result(queries, batch_rows)) as items:
 
@@ -54,7 +54,7 @@ def stream_sequence(queries: Sequence[_Query], batch_rows: int) -> Iterator[Resu
 
 
 def _generate_result(
-    queries: Sequence[_Query], batch_rows: int
+    queries: Sequence[PreparedQuery], batch_rows: int
 ) -> Generator[pa.Schema | pa.RecordBatch | None, None, None]:
     """Yield the schema, the batches, and then None for ever."""
     for number, query in enumerate(queries):

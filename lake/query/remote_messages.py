@@ -21,6 +21,7 @@ from lake.query.errors import (
     QueryCancelledError,
     QueryTimeoutError,
     QueryTooLargeError,
+    QueryValueError,
     UnknownColumnError,
     UnknownFunctionError,
     UnknownTableError,
@@ -138,6 +139,7 @@ class _Error(msgspec.Struct, omit_defaults=True):
     is_function_unknown: bool = False
     is_not_one_select: bool = False
     is_zone_missing: bool = False
+    is_value_unusable: bool = False
 
 
 def encode_request(command: Command) -> bytes:
@@ -184,6 +186,7 @@ def encode_error(error: EdgewaterError) -> bytes:
         is_function_unknown=isinstance(error, UnknownFunctionError),
         is_not_one_select=isinstance(error, NotOneSelectError),
         is_zone_missing=isinstance(error, MissingZoneError),
+        is_value_unusable=isinstance(error, QueryValueError),
     )
     return msgspec.json.encode(sent)
 
@@ -205,6 +208,8 @@ def decode_error(data: bytes) -> EdgewaterError | None:
         return NotOneSelectError(sent.error)
     if sent.is_zone_missing:
         return MissingZoneError(sent.error)
+    if sent.is_value_unusable:
+        return QueryValueError(sent.error)
 
     error = _ERROR_CLASSES.get(sent.kind, StopError)() if sent.limit is None else LimitError(*sent.limit, "")
     error.args = (sent.error,)

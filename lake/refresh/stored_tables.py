@@ -21,6 +21,7 @@ from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
 from lake.commits import Commits
 from lake.derived import evaluation
+from lake.derived.failing_rows import FailedQuery, FailingRowFinder
 from lake.derived.frozen_results import (
     explain_hidden_columns,
     find_excluded_before,
@@ -40,8 +41,10 @@ from lake.derived.horizons import (
 from lake.derived.merging import Merger, plan_stored_table
 from lake.derived.plan import Plan
 from lake.derived.readers import is_input_backfilling
+from lake.derived.result_types import cast_results
 from lake.derived.slicing import Slicer, find_uncommitted_region
 from lake.query.engine import QueryLimits
+from lake.query.errors import QueryValueError
 from lake.snapshots.catalog import CatalogEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import Progress, Retention
@@ -88,6 +91,7 @@ class StoredTable:
         self._due_s = float("-inf")
         self._cuts: list[int] = []
         self._last_look: object = None
+        self._failing_rows = FailingRowFinder()
 
     def run(self, snapshot: InternalSnapshot) -> bool:
         """Refresh a part of the table if that is due. Return True if a transaction was committed."""
@@ -98,7 +102,7 @@ class StoredTable:
         if started_s < self._due_s or look == self._last_look:
             return False
 
-        refresh = _Refresh(self._context, snapshot, self._entry)
+        refresh = _Refresh(self._context, snapshot, self._entry, self._failing_rows)
         refresh.compute(self._cuts)
         is_committed = refresh.commit()
         self._last_look = look
@@ -123,7 +127,7 @@ def refresh_without_holding(
 
     Results are frozen up to the cutoffs in `retentions`. Raise RejectError if the query cannot run at all.
     """
-    refresh = _Refresh(context, snapshot, entry)
+    refresh = _Refresh(context, snapshot, entry, FailingRowFinder())
     refresh.compute_with_plan(plan, retentions, cuts)
     refresh.progress = replace(refresh.progress, keep_from={})
     refresh.commit()
@@ -133,8 +137,11 @@ def refresh_without_holding(
 class _Refresh:
     """One refresh of one table, in one snapshot. `progress` is updated step by step, and committed at the end."""
 
-    def __init__(self, context: EngineContext, snapshot: InternalSnapshot, entry: CatalogEntry) -> None:
+    def __init__(
+        self, context: EngineContext, snapshot: InternalSnapshot, entry: CatalogEntry, failing_rows: FailingRowFinder
+    ) -> None:
         self._context = context
+        self._failing_rows = failing_rows
         self._snapshot = snapshot
         self._entry = entry
         self._stored = snapshot.progress.read_progress(entry.name)
@@ -368,12 +375,17 @@ class _Refresh:
             self._replacement = plan_replacement(self._snapshot, table, rows, done, axes, context.limits)
 
         failed = clip_region(merge_spans(Span(span.start, span.end) for span in result.failed), progress.horizon)
+        error = str(result.error)
+        if failed and isinstance(result.error, QueryValueError):
+            sql = cast_results(slicer.select_unbound(failed), columns)
+            error = self._failing_rows.explain(FailedQuery(slicer, sql, failed, result.error))
+
         self.progress = replace(
             progress,
             columns=names if result.rows else progress.columns,
             invalid=clip_region(invalid, end=cut),
             failed=failed,
-            error=(_describe_times(failed) + result.error)[:ERROR_CHARACTERS_MAX] if failed else "",
+            error=(_describe_times(failed) + error)[:ERROR_CHARACTERS_MAX] if failed else "",
         )
 
     def _conform(self, rows: pa.Table) -> pa.Table:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, Self, TypeAlias
 
 import pyarrow as pa
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from lake.query.engine import QueryLimits, QueryParameters, Relation, ResultStream
     from lake.query.result import Result
     from lake.snapshots.catalog import CatalogEntry
+    from lake.snapshots.last_good_results import SnapshotRead
     from lake.snapshots.merged_table import MergedTable
     from lake.snapshots.saved_queries import SavedQuery
     from lake.uncommitted.uncommitted_rows import UncommittedBatch
@@ -84,7 +85,7 @@ class QueryPlanner(Protocol):
 
     def explain_expired_scan(self, snapshot: InternalSnapshot, table: str, earliest: datetime | str | None) -> str: ...
 
-    def create_merger(self, snapshot: InternalSnapshot) -> MergedViews: ...
+    def create_merger(self, snapshot: InternalSnapshot, probe_limits: QueryLimits | None = None) -> MergedViews: ...
 
 
 class InternalSnapshot(SnapshotFiles):
@@ -164,6 +165,12 @@ class InternalSnapshot(SnapshotFiles):
         snapshot.timezone = check_timezone(timezone)
         return snapshot
 
+    def with_probed_merges(self, limits: QueryLimits) -> Self:
+        """Return this snapshot with the stored rows of each table whose pending results fail within `limits`."""
+        snapshot = copy.copy(self)
+        snapshot._merger = self.planner.create_merger(snapshot, limits)  # noqa: SLF001 - a copy of this object
+        return snapshot
+
     def table(self, table: str) -> Table:
         """Return `table` as of this snapshot. Raise RejectError if it does not exist."""
         return Table(self, table)
@@ -192,10 +199,38 @@ class InternalSnapshot(SnapshotFiles):
         cancel: Event | None = None,
     ) -> Result:
         """See `lake.Snapshot.query()`."""
-        from lake.query.engine import run_query
+        from lake.query.result import Result
 
         limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
-        return run_query(*self.planner.prepare_query(self, sql, parameters, limits), keep=True)
+        return Result(self.plan_query(sql, parameters, limits).read_all())
+
+    def plan_query(
+        self, sql: str, parameters: QueryParameters | None, limits: QueryLimits
+    ) -> SnapshotRead[InternalSnapshot]:
+        """Return a user's query, ready to be run."""
+        from lake.snapshots.last_good_results import SnapshotRead
+
+        def prepare(snapshot: InternalSnapshot, limits: QueryLimits) -> list[PreparedQuery]:
+            return [self.planner.prepare_query(snapshot, sql, parameters, limits)]
+
+        return SnapshotRead(self, limits, prepare)
+
+    def plan_scan(
+        self,
+        table: str,
+        columns: Sequence[str] | None,
+        device: str | None,
+        start: datetime | str | None,
+        end: datetime | str | None,
+        limits: QueryLimits,
+    ) -> SnapshotRead[InternalSnapshot]:
+        """Return `Table.scan()`, ready to be run."""
+        from lake.snapshots.last_good_results import SnapshotRead
+
+        def prepare(snapshot: InternalSnapshot, limits: QueryLimits) -> list[PreparedQuery]:
+            return snapshot.planner.prepare_scan_ranges(snapshot, table, columns, device, start, end, limits)
+
+        return SnapshotRead(self, limits, prepare)
 
     def has_rows(self, table: str, condition: str) -> bool:
         """Return True if any row of `table` meets the SQL `condition`."""
@@ -214,14 +249,13 @@ class InternalSnapshot(SnapshotFiles):
         is_confined: bool = False,
     ) -> AbstractContextManager[ResultStream]:
         """See `lake.Snapshot.stream()`. SQL from the network needs `is_confined`."""
-        from lake.query.engine import BATCH_ROWS, stream_query
+        from lake.query.engine import BATCH_ROWS
 
         limits = self._make_limits(timeout_s, memory_bytes, timezone, cancel)
         if is_confined:
             limits = _confine(sql, limits)
 
-        prepared = self.planner.prepare_query(self, sql, parameters, limits)
-        return stream_query(*prepared, batch_rows=batch_rows or BATCH_ROWS, keep=True)
+        return self.plan_query(sql, parameters, limits).stream(batch_rows or BATCH_ROWS)
 
     def describe(
         self,
@@ -342,15 +376,13 @@ class Table:
             RejectError: A column does not exist, a time is invalid, or the table has no timestamp column to filter by.
         """
         from lake.query.engine import QueryLimits
-        from lake.query.query_sequence import run_sequence
         from lake.query.result import Result
         from lake.query.timestamps import parse_timestamp
 
         snapshot = self._snapshot.with_timezone(timezone)
         start, end = (None if bound is None else parse_timestamp(bound, snapshot.timezone) for bound in (start, end))
         limits = QueryLimits(timezone=snapshot.timezone)
-        queries = snapshot.planner.prepare_scan_ranges(self._snapshot, self.name, columns, device, start, end, limits)
-        rows = run_sequence(queries, limits)
+        rows = self._snapshot.plan_scan(self.name, columns, device, start, end, limits).read_all()
         note = snapshot.planner.explain_expired_scan(snapshot, self.name, start or end)
         return Result(rows, note)
 

@@ -11,11 +11,13 @@ import pyarrow as pa
 
 from edgewater.protocol.streams import UNSET_CLOCK
 from lake.derived import evaluation
+from lake.derived.failing_rows import FailedQuery, FailingRowFinder
 from lake.derived.plan import Scan, Shift, sum_shifts
 from lake.derived.result_types import cast_results, find_storable_columns
 from lake.derived.slicing import Slicer
 from lake.derived.sources import Source
 from lake.query.engine import QueryLimits
+from lake.query.errors import QueryValueError
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.progress import Progress, Retention
 from lake.snapshots.wide_view import wide_sql
@@ -116,11 +118,15 @@ class FinalSlicer:
         slicer = Slicer(self._snapshot, self._table, self.final.plan, self._progress, self._limits, carry={})
         return slicer.find_last_dependent(self._retentions, now_us)
 
-    def compute(self, start: int, end: int) -> pa.Table:
-        """Return the results of a range that has no arrival cut."""
+    def compute(self, start: int, end: int, *, failing_rows: FailingRowFinder) -> pa.Table:
+        """Return the results of a range that has no arrival cut. An error that a value causes names its device."""
         slicer = self._slice(start, end)
-        select = slicer.bind(slicer.plan.sql, slicer.find_needed((Span(start, end),)))
-        return slicer.run(cast_results(select, self._columns))
+        region = (Span(start, end),)
+        sql = cast_results(slicer.plan.sql, self._columns)
+        try:
+            return slicer.run(slicer.bind(sql, slicer.find_needed(region)))
+        except QueryValueError as error:
+            raise QueryValueError(failing_rows.explain(FailedQuery(slicer, sql, region, error))) from error
 
     def find_carry(self, horizon: int, keep_from: Mapping[str, int]) -> dict[str, pa.Table] | None:
         """Return the rows before `keep_from` that ASOF joins still need, or None if the stored ones stay."""

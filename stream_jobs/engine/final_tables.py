@@ -21,6 +21,7 @@ from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.fixed_phrases import format_pause
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.pacing import compute_period_s
+from lake.derived.failing_rows import FailingRowFinder
 from lake.derived.horizons import find_horizon, find_next_cutoff, read_retentions
 from lake.derived.plan import sum_shifts
 from lake.refresh.replacement import Replacement, commit_replacements
@@ -60,6 +61,7 @@ class FinalTable:
         self._final_s = get_final_s(entry)
         self._due_s = float("-inf")
         self._cuts: list[int] = []
+        self._failing_rows = FailingRowFinder()
         self._empty_until = (-1, BEFORE_ALL)
         """A transaction of the table's progress, and the window up to which there were no results after it."""
 
@@ -194,7 +196,7 @@ class FinalTable:
         parts = []
         for stop in [*slicer.find_arrival_cuts(start, end, QUERIES_MAX), end][:QUERIES_MAX]:
             if start < stop:
-                parts.append(slicer.compute(start, stop))
+                parts.append(slicer.compute(start, stop, failing_rows=self._failing_rows))
                 start = stop
 
         try:

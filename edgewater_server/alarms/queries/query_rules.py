@@ -31,6 +31,7 @@ from edgewater_server.alarms.lateness import SendIntervals
 from edgewater_server.alarms.occurrence import OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
 from edgewater_server.alarms.timeline import Timeline
 from lake.names.references import is_missing_name_error
+from lake.query.errors import QueryValueError, choose_query_remedy, summarize_error
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
@@ -41,6 +42,7 @@ from .table_rules import TableRule
 __all__ = ["TIMEOUT_S", "QueryEvaluator"]
 
 TIMEOUT_S = 10.0
+_REASON_CHARACTERS_MAX = 240
 
 _KeysByRule = Mapping[str, list[AlarmKey]]
 
@@ -92,6 +94,19 @@ def _find_occurrences(
         if is_missing_name_error(snapshot, alarm.sql, error):
             return []  # A table that does not exist has no rows.
         raise
+
+
+def _describe_failure(error: RejectError) -> str:
+    """Return why a rule fails in one line, with a remedy if a value is the cause."""
+    reason = summarize_error(str(error))
+    if not isinstance(error, QueryValueError):
+        return reason
+
+    # The status cuts long texts, and an error may quote a value of any length.
+    return (
+        f"{reason[:_REASON_CHARACTERS_MAX]}; the rule checks no device until you {choose_query_remedy(reason)}, "
+        "use TRY_CAST in a filter (never in a total), or delete the reading with `edgewater devices delete-readings`"
+    )
 
 
 def _to_number(cell: Any) -> float | None:
@@ -225,7 +240,7 @@ class QueryEvaluator:
         try:
             occurrences = get_result()
         except RejectError as error:
-            self.problems |= {alarm.name: f"alarm {alarm.name}: {error}" for alarm in alarms}
+            self.problems |= {alarm.name: f"alarm {alarm.name}: {_describe_failure(error)}" for alarm in alarms}
             return []
 
         by_rule = defaultdict[str, list[Occurrence]](list)

@@ -19,14 +19,12 @@ from edgewater.system.time_zones import check_timezone
 from edgewater_server import network_sql
 from lake.api import Lake
 from lake.planner.expiry_notes import add_note, explain_expired
-from lake.planner.name_resolution import prepare_query
-from lake.planner.scans import describe_table, explain_expired_scan, prepare_scan_ranges
+from lake.planner.scans import describe_table, explain_expired_scan
 from lake.query import remote_messages as messages
 from lake.query.confined.client import check_tree_size
-from lake.query.engine import ResultStream, stream_query
+from lake.query.engine import ResultStream
 from lake.query.limits import QueryLimits
 from lake.query.parameters import decode_parameters
-from lake.query.query_sequence import stream_sequence
 from lake.query.result import BatchStream
 from lake.snapshot import unwrap_snapshot
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -66,11 +64,9 @@ def run_command(
     table = snapshot.table(command.table)
     if isinstance(command, messages.DescribeTable):
         return _provide(describe_table(snapshot, table.name, limits).empty_table())
-    queries = prepare_scan_ranges(
-        snapshot, table.name, command.columns, command.device, command.start, command.end, limits
-    )
+    scan = snapshot.plan_scan(table.name, command.columns, command.device, command.start, command.end, limits)
     note = explain_expired_scan(snapshot.with_timezone(limits.timezone), table.name, command.start or command.end)
-    return add_note(stream_sequence(queries, BATCH_ROWS), note)
+    return add_note(scan.stream(BATCH_ROWS), note)
 
 
 def _start_query(
@@ -84,8 +80,7 @@ def _start_query(
 
     if not command.schema_only:
         note = explain_expired(snapshot, command.sql, parameters, limits)
-        prepared = prepare_query(snapshot, command.sql, parameters, limits)
-        return add_note(stream_query(*prepared, batch_rows=BATCH_ROWS, keep=True), note)
+        return add_note(snapshot.plan_query(command.sql, parameters, limits).stream(BATCH_ROWS), note)
     schema = snapshot.with_timezone(limits.timezone).describe(
         command.sql,
         parameters,

@@ -98,7 +98,12 @@ def world(tmp_path):
 def computed(monkeypatch):
     """The ranges of windows for which a query has been run."""
     ranges, compute = [], FinalSlicer.compute
-    monkeypatch.setattr(FinalSlicer, "compute", lambda self, *bounds: ranges.append(bounds) or compute(self, *bounds))
+
+    def record(self, *bounds, **options):
+        ranges.append(bounds)
+        return compute(self, *bounds, **options)
+
+    monkeypatch.setattr(FinalSlicer, "compute", record)
     return ranges
 
 
