@@ -11,14 +11,15 @@ import pytest
 from edgewater.errors import FencedError
 from edgewater.protocol import wire
 from edgewater.protocol.columns import Column, build_column, timestamp_column
-from edgewater.system.clock import ManualClock
+from edgewater.system.clock import Clock, ManualClock
 from lake.commits import Commits
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.guard import AppendGuard
 from stream_jobs.jobs import default_job
 from stream_jobs.jobs.job import Job
+from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.writing.lake_writer import LakeWriter
-from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch, records_of
+from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch
 
 __all__ = ["StreamWorker"]
 
@@ -27,14 +28,20 @@ _ATTEMPTS_MAX = 100
 
 
 class StreamWorker:
-    """Appends batches to a log, and writes them to the lake in `drain()`."""
+    """Appends batches to a log, and writes them to the lake in `drain()`.
 
-    def __init__(self, lake: Commits, commit_delay_max_s: float = 0, job: Job = default_job.job) -> None:
+    The append times are those of `log_clock`. Without it, they are one second apart.
+    """
+
+    def __init__(
+        self, lake: Commits, commit_delay_max_s: float = 0, job: Job = default_job.job, log_clock: Clock | None = None
+    ) -> None:
         self.clock = ManualClock()
         self._lake = lake
         self._job = job
         self._commit_delay_max_s = commit_delay_max_s
         self._log = MemoryLog()
+        self._log_clock = log_clock
         self._messages: list[bytes] = []
         self._seqs: Counter[str] = Counter()
         self._start()
@@ -68,7 +75,7 @@ class StreamWorker:
         seq = self._seqs[device]
         body = wire.encode_columns(columns)
         message = wire.encode_batch(body, device=device, epoch=epoch(), seq=seq, rows=columns[0].rows, stream=stream)
-        self._log.append(0, message)
+        self._log.append(0, message, clock=self._log_clock)
         self._messages.append(message)
         return seq
 
@@ -83,7 +90,7 @@ class StreamWorker:
             offset = self._partitions[0].offset
             admit = self.writer.micro_batch_size.start_micro_batch()
             messages = [*filter(admit, self._messages[offset:])]
-            records = {0: records_of(0, messages, offset)} if messages else {}
+            records = {0: self._wrap(messages, offset)} if messages else {}
             try:
                 if records or self.writer.has_uncommitted:
                     self.writer.write_micro_batch(self._partitions, records, lambda: False, hold=hold)
@@ -93,6 +100,13 @@ class StreamWorker:
                 self._lake.publish()
                 return
         pytest.fail("the worker makes no progress")
+
+    def _wrap(self, messages: list[bytes], first_offset: int) -> list[ConsumedRecord]:
+        stored = self._log.records(0)
+        return [
+            ConsumedRecord(0, offset, stored[offset].append_time_ms, message)
+            for offset, message in enumerate(messages, first_offset)
+        ]
 
     def list_reasons(self) -> list[str]:
         """Return the first line of each dead letter's reason, in the order of the log."""

@@ -17,7 +17,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import dictionary_column, float_column, timestamp_column
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater.system.clock import ManualClock
+from edgewater.system.clock import Clock, ManualClock
 from stream_jobs.kafka_client import LogRecord
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
@@ -109,11 +109,11 @@ class MemoryLog(FakeLogClient):
     def records(self, partition: int) -> list[LogRecord]:
         return self.log.records(LOG_BATCHES, partition)
 
-    def append(self, partition: int, *messages: bytes) -> None:
-        """Append messages with the same append times that `records_of` gives them."""
+    def append(self, partition: int, *messages: bytes, clock: Clock | None = None) -> None:
+        """Append messages at the time of `clock`, or else with the times that `records_of` gives them."""
         for message in messages:
             offset = len(self.log.part(LOG_BATCHES, partition).records)
-            self.log.clock = ManualClock(NOW_US + offset * 1_000_000)
+            self.log.clock = clock or ManualClock(NOW_US + offset * 1_000_000)
             self.log.append(LOG_BATCHES, partition, None, message)
 
     def delete_before(self, partition: int, offset: int) -> None:
