@@ -12,7 +12,7 @@ from __future__ import annotations
 import io
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import pyarrow as pa
@@ -92,8 +92,16 @@ def open_parquet_writer(
 
     label = _build_label(path)
     sink = _ChecksumOutput(output)
-    with pq.ParquetWriter(sink, schema, write_page_checksum=True, **options) as writer:
+    writer = pq.ParquetWriter(sink, schema, write_page_checksum=True, **options)
+    try:
         yield writer
+    except BaseException:
+        # After a failed write, closing fails too, and its error would hide the cause.
+        with suppress(OSError, RuntimeError):
+            writer.close()
+        raise
+
+    with writer:
         writer.add_key_value_metadata({_KEY: label + _PLACEHOLDER})
         footer = sink.footer = bytearray()
 

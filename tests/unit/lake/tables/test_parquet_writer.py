@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import io
 import math
 import random
 import weakref
@@ -12,6 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
 from lake.tables.parquet_writer import STATISTIC_CHARACTERS_MAX, write_file, write_parts
@@ -33,6 +36,30 @@ def test_written_rows_round_trip_and_the_size_is_recorded(tmp_path: Path) -> Non
     assert pq.read_schema(path).equals(READINGS)
     assert pq.read_table(path).equals(rows.cast(READINGS))
     assert path.stat().st_size == file.size
+
+
+class _FillingDisk(io.BytesIO):
+    def __init__(self, free_bytes):
+        super().__init__()
+        self._free_bytes = free_bytes
+
+    def write(self, data):
+        if self.tell() + len(data) > self._free_bytes:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return super().write(data)
+
+
+def test_disk_that_fills_at_any_point_of_a_file_gives_an_error_that_is_retried(tmp_path, monkeypatch):
+    noise = random.Random(1)
+    rows = pa.table({"text": [noise.randbytes(300).hex() for _ in range(10)]})
+    storage = DirectoryStorage(tmp_path)
+    storage.make_folders()
+    size = write_parts(storage, rows.schema, [rows, rows], "t", "staging", 0).size
+
+    for free_bytes in range(0, size, 100):
+        monkeypatch.setattr(DirectoryStorage, "open_output", lambda *_, free=free_bytes: _FillingDisk(free))
+        with pytest.raises(RetryError, match="no space left"):
+            write_parts(storage, rows.schema, [rows, rows], "t", "staging", 0)
 
 
 def test_rounded_values_take_fewer_bytes_in_a_file_that_is_written_in_parts(tmp_path: Path) -> None:
