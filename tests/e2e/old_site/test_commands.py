@@ -35,7 +35,7 @@ READING = {
 WRITING = {
     "": "init up import backup restore migrate enroll deploy login gateway",
     "agent": "run replay enroll renew install upgrade uninstall bundle",
-    "alarms": "try run ack mute close",
+    "alarms": "try run ack mute close resend",
     "bridge": "run",
     "ca": "init serve issue revoke rotate",
     "config": "set unset",

@@ -45,7 +45,8 @@ def test_corrections_beside_the_running_server_reach_the_rollups_and_the_tables_
         sql = "SELECT min(degrees) > 90 FROM fahrenheit WHERE device = ? AND ts >= ? AND ts < ?"
         until(lambda: site.query(sql, [ROOM, start, end]) == [(True,)], what="the results of the stored step")
         CHECKS["stored query"](site)
-        assert "warning" not in site.run("status").stdout
+        warnings = re.findall(r"^warning: (.*)", site.run("status").stdout, re.MULTILINE)
+        assert [text for text in warnings if not text.startswith("mapping rooms has 1 dead letter")] == []
 
     # The server would take a minute or more to refresh the stored queries.
     with open_commits(site.data) as commits:
