@@ -32,6 +32,7 @@ from edge_agent.spool.spool import Spool, SpoolSettings
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME, find_last_use_s, lock_used_folder
 from edgewater.errors import StopError
 from edgewater.limits import KIB, MIB
+from edgewater.system.shared_files.last_good_files import is_under_up
 from edgewater.text.plurals import count_of
 
 __all__ = ["SpoolFactory", "StandIn"]
@@ -54,8 +55,10 @@ class StandIn:
     def __init__(self, settings: AgentSettings, device: str, create: SpoolFactory) -> None:
         self._settings = settings
         self._create = create
+        # Under `up`, the log shares the disk. It would take the released room, and the site has its own reserve.
+        has_reserve = not is_under_up()
         self._spool_settings = SpoolSettings(
-            settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger, reserve=True
+            settings.spool_bytes_max, settings.spool_policy, settings.compress, settings.ledger, reserve=has_reserve
         )
         self.folder = Path(settings.run_dir, f"spool-{device}")
         self._request_file = Path(settings.run_dir, f"leave-disk-{device}")

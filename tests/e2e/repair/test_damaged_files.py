@@ -45,7 +45,6 @@ class Outcome(Enum):
 KINDS = {
     "*.gitignore": Outcome.HARMLESS,
     "agent/*/spool.sqlite": Outcome.OWN_CHECKS,
-    "agent/*/spool.sqlite.reserve": Outcome.HARMLESS,
     "alarm-destinations.json": Outcome.REPLACED,
     "broker/*.pem": Outcome.REPLACED,
     "ca/authority.sqlite": Outcome.REPORTED,
