@@ -130,7 +130,7 @@ class RemoteDeviceAccess:
             *self._configuration.build_arguments("ca", {"url": self._get_ca_url()}),
         )
         if stack.supervisor.start(Service("ca", command)).needed:
-            stack.supervisor.wait_ready("ca", START_TIMEOUT_S)
+            stack.supervisor.wait_ready("ca", START_TIMEOUT_S, unless=stack.has_waited_for_space)
         else:
             stack.wait_for_optional("ca")
         return self._ports

@@ -13,6 +13,8 @@ from edgewater_server.stack.stack import Stack
 from edgewater_server.supervisor import Service
 from lake.commits import open_commits
 
+_SILENT = ["sh", "-c", "exec sleep 3600"]
+
 
 def test_failure_stops_the_broker_only_once_there_is_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("edgewater_server.stack.stack._SPACE_POLL_S", 0.0)
@@ -39,6 +41,17 @@ def test_only_a_start_that_has_a_lake_goes_on_without_the_worker(tmp_path: Path,
 
     open_commits(stack.lake, create=True).close()
     assert stack.is_ingestion_blocked()
+
+
+def test_start_goes_on_although_no_service_can_write_its_status(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("edgewater_server.stack.stack.FULL_DISK_WAIT_S", 0.0)
+    monkeypatch.setattr("edgewater_server.stack.stack.edgewater_command", lambda *words: [*_SILENT, *map(str, words)])
+    monkeypatch.setattr(Stack, "lacks_space", lambda _: True)
+    with Stack(tmp_path) as stack:
+        open_commits(stack.lake, create=True).close()
+        addresses = stack.start(mqtt_port=21883, log_port=29092, await_worker=False)
+
+    assert addresses.mqtt_url == "mqtt://127.0.0.1:21883"
 
 
 def test_copies_in_memory_are_removed_at_the_stop_and_after_a_kill(tmp_path: Path, monkeypatch) -> None:
