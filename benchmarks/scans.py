@@ -99,6 +99,7 @@ def main() -> None:
         compare(f"one column of {readings:,} readings", folder, "readings", "value", readings, releases)
         compare("all their columns", folder, "readings", None, readings, releases)
         compare(f"{pictures:,} pictures", folder, "photos", None, pictures, releases)
+    print("each read has all rows")
 
 
 if __name__ == "__main__":

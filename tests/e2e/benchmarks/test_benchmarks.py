@@ -46,6 +46,7 @@ BENCHMARKS = [
     ("dashboard.py", [], "every chart has the readings that were written"),
     ("counter_panels.py", [], "each total is what its meter has used"),
     ("remote_lake.py", [], "each result equals the local lake's"),
+    ("scans.py", [], "each read has all rows"),
     ("small_queries.py", [], "each result equals the release's"),
     ("latest.py", [], "each result equals the release's"),
     ("series_macros.py", [], "each pair has the same result"),
