@@ -19,7 +19,7 @@ from edgewater_server.site.manifest import read_manifest
 from lake.commits import open_commits
 
 from .file_checks import MISSING, DamagedFile, FileChecks
-from .file_kinds import Response, is_sound_database
+from .file_kinds import AGENT_SPOOLS, Response, is_sound_database
 from .log_catalog import CATALOG, read_copied_topics, rebuild_catalog
 from .message_log import LakePositions, LogRepair
 from .set_aside import SetAsideFolder
@@ -101,6 +101,9 @@ class FolderRepair:
         is_recreated = problem == MISSING and path.exists() and path.stat().st_size > 0
         if self._is_confirmed and not is_recreated:
             self._aside.move(path)
+            if kind.pattern == AGENT_SPOOLS:
+                # The user has accepted the loss. An agent reports it for a day if this file shows an earlier spool.
+                path.with_name("spool.lock").unlink(missing_ok=True)
             self._report(f"  what was left of it is in {self._aside.path}")
         return self._is_confirmed
 

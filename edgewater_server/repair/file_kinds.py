@@ -13,7 +13,9 @@ from pathlib import Path
 from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import check_device
 
-__all__ = ["FILE_KINDS", "FileKind", "Response", "is_sound_database"]
+__all__ = ["AGENT_SPOOLS", "FILE_KINDS", "FileKind", "Response", "is_sound_database"]
+
+AGENT_SPOOLS = "agent/*/spool.sqlite"
 
 
 class Response(enum.Enum):
@@ -149,7 +151,7 @@ FILE_KINDS = (
     ),
     FileKind("hostname", Response.STOP, "the local agent gets this container's name", may_be_deleted=True),
     FileKind(
-        "agent/*/spool.sqlite",
+        AGENT_SPOOLS,
         Response.REPORT,
         "rows that the agent had not sent are lost",
         is_sound_database,
