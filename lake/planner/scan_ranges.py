@@ -7,6 +7,7 @@ each is sorted only by itself, and not by `epoch` and `seq`.
 Guarantees: whatever the sample is, each row is in exactly one range, and the ranges have the order of one ORDER BY.
 
 Limits: the selected columns are read once more for the sample. Rows with the same device and time stay in one range.
+Each range reads every row group that may have its keys, so the time grows faster than the rows if files are unsorted.
 """
 
 from __future__ import annotations
