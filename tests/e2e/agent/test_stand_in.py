@@ -63,6 +63,9 @@ class Device(Product):
         until(lambda: (self.status() or {}).get(counter, 0) >= 6 or not self.alive, what=counter)
         assert self.alive, self.tail()
 
+    def wait_for_more_than(self, rows: int) -> None:
+        until(lambda: self.status()["rows_accepted"] > rows, what=f"more than {rows} accepted rows")
+
     def note_accepted(self) -> None:
         status = self.status()
         self.accepted[self.environment["RUN_NAME"]] = status["rows_accepted"]
@@ -142,6 +145,9 @@ def test_rows_arrive_once_from_a_card_that_is_full_then_read_only_then_works(dev
         wait_for_report(bridge, "rows wait in memory, because the disk is read-only")
         assert bridge.closed == []
         bridge.rows_max = 0
+        # The bridge may still be taking one batch, so two further ones leave rows in memory for certain.
+        device.wait_for_more_than(len(read_numbers(bridge)["read_only"]))
+        device.wait_for_more_than(device.status()["rows_accepted"])
         assert device.end() == 1
 
     device.assert_all_arrive_once(bridge)
