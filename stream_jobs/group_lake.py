@@ -31,7 +31,7 @@ from stream_jobs.kafka_connection import KafkaConnection
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from stream_jobs.kafka_client.cluster_health import ConsumerGroupState
+    from stream_jobs.kafka_client.health import ConsumerGroupState
 
 __all__ = ["GroupLake", "OtherLakeError", "check_group_lake", "find_refusals"]
 

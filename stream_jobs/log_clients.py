@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from edgewater.protocol.shard_tables import ShardTable
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
 from stream_jobs.kafka_connection import KafkaConnection
 

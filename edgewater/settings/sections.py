@@ -34,7 +34,7 @@ SECTIONS = {
     "controller": "edgewater_server.controller.settings:ControllerSettings",
     "mosquitto": "edgewater_server.mqtt_broker.mosquitto_config:MosquittoSettings",
     "ca": "edgewater_server.ca.settings:CaSettings",
-    "kafka": "edgewater_server.kafka.cluster:KafkaSettings",
+    "kafka": "edgewater_server.kafka.nodes:KafkaSettings",
     "kafka_client": "stream_jobs.kafka_connection:KafkaConnection",
     "status": "stream_jobs.shared_status.settings:StatusSettings",
 }

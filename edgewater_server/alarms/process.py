@@ -27,8 +27,8 @@ from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.destinations import discard_destinations
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Ownership, Role
-from edgewater_server.status.cluster_source import is_directory_of_up
 from edgewater_server.status.reader import get_lake_location
+from edgewater_server.status.topic_source import is_directory_of_up
 from lake.commits import Commits, open_commits
 from lake.stores.location import has_lake
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake

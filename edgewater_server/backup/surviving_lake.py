@@ -21,10 +21,10 @@ from lake.commits import Commits, open_commits
 from lake.stores.object_store_url import is_url
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.identity import has_transactions, open_storage, read_identity
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
+from stream_jobs.cluster.lake_digests import DIGESTS_POSITION
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
-from stream_jobs.project.lake_digests import DIGESTS_POSITION
 
 __all__ = ["drop_stored_messages", "find_surviving_lake"]
 

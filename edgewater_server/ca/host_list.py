@@ -1,7 +1,7 @@
 """Publish a cluster's hosts on the first host, and collect what the further hosts fetch from it.
 
 The CA's database is the record. DIR/cluster/hosts.json and the certificates beside it are derived from it, so they need
-no backup (see `stream_jobs/cluster_hosts.py`).
+no backup (see `stream_jobs/cluster/hosts.py`).
 
 Guarantees: the first host has its certificates for the other brokers before the list names a second host.
 """
@@ -16,7 +16,7 @@ from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE, GATEWAY_SERVICE
 from edgewater.tls.identity_files import AUTHORITIES, REVOKED, replace_file
 from edgewater_server.password_files import lock_password_file
-from stream_jobs.cluster_hosts import FIRST_HOST, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import FIRST_HOST, HOSTS_FILE, Host
 
 from .authority import CertificateAuthority
 from .host_messages import BRIDGE_SERVICE, HOST_LIST, MACHINES, hash_hosts, hash_text

@@ -17,7 +17,7 @@ import msgspec
 
 from edgewater.errors import StopError
 from edgewater.tls.certificate_names import GATEWAY_SERVICE, MQTT_SERVICE
-from stream_jobs.cluster_hosts import Host
+from stream_jobs.cluster.hosts import Host
 
 __all__ = [
     "BRIDGE_SERVICE",

@@ -12,7 +12,7 @@ import re
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CA_SERVICE, HOST_PREFIX, USER_PREFIX, is_host, is_user
-from stream_jobs.cluster_hosts import FIRST_HOST
+from stream_jobs.cluster.hosts import FIRST_HOST
 
 __all__ = [
     "NAME_CHARACTERS_MAX",

@@ -25,7 +25,7 @@ from edgewater_server.alarms.rule_watch import read_presence
 from lake.commits import open_commits
 from lake.names.checker import check_names
 from lake.names.references import Kind, list_queryable_tables
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
 
 from .call_receivers import describe_competing_calls
 from .findings import Findings

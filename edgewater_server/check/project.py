@@ -27,7 +27,7 @@ from lake.names.checker import check_names, find_literal_patterns
 from lake.names.references import Reference, list_retention_references
 from lake.stores.location import LAKE_SUBFOLDER, find_lake_of
 from lake.stores.object_store_url import StoreAddress, is_url
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
 
 from .findings import Findings
 from .functions import check_functions

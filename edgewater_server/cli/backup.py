@@ -109,7 +109,7 @@ def _back_up(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.create import back_up, delete_older_backups
     from edgewater_server.site.data_directory import check_not_restoring
     from edgewater_server.status.reader import get_lake_location
-    from stream_jobs.cluster_hosts import read_cluster, require_first_host
+    from stream_jobs.cluster.hosts import read_cluster, require_first_host
 
     if arguments.verify:
         return _verify(arguments)
@@ -170,7 +170,7 @@ def _restore(arguments: argparse.Namespace) -> int:
     from lake.stores.object_store_url import is_url
     from lake.stores.paths import table_folder
     from lake.tables.own_tables import CONTROLS
-    from stream_jobs.cluster_hosts import read_cluster
+    from stream_jobs.cluster.hosts import read_cluster
 
     _reject_folder_of_backups(arguments.backup)
     restored = restore(arguments.backup, arguments.dir, arguments.lake, _warn)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.toml_file import TomlFile
-from edgewater_server.kafka.cluster import KafkaSettings
+from edgewater_server.kafka.nodes import KafkaSettings
 from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings
 from edgewater_server.mqtt_broker.settings import MqttSettings
 
@@ -239,7 +239,7 @@ def _print_mosquitto_passwords(arguments: argparse.Namespace) -> int:
 
 
 def _run_kafka(arguments: argparse.Namespace) -> int:
-    from edgewater_server.kafka.cluster import run
+    from edgewater_server.kafka.nodes import run
 
     settings = load_settings(KafkaSettings, "kafka", file=arguments.config, flags=flags_from(arguments, KafkaSettings))
     return run(arguments.dir, arguments.run_dir, settings)

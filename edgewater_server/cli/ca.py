@@ -25,7 +25,7 @@ from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
 from edgewater_server.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
 from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
-from stream_jobs.cluster_hosts import require_first_host
+from stream_jobs.cluster.hosts import require_first_host
 
 from .ca_hosts import enroll_host, report_outdated_hosts, retire_host
 

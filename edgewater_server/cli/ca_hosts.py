@@ -15,7 +15,7 @@ from edgewater.status.services import UpStatus
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import HOST_PREFIX
-from stream_jobs.cluster_hosts import FIRST_HOST
+from stream_jobs.cluster.hosts import FIRST_HOST
 
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority

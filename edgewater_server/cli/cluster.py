@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
-from edgewater_server.status.cluster_types import ClusterReport
+from edgewater_server.status.kafka_report_types import ClusterReport
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.log_address import add_log_options, resolve_log_connection
 
 if TYPE_CHECKING:
     from edgewater.protocol.shard_tables import ShardTable
-    from stream_jobs.kafka_client.cluster_health import PartitionState
+    from stream_jobs.kafka_client.health import PartitionState
 
 __all__ = ["add_cluster_commands", "fetch_cluster_status", "print_cluster_report"]
 
@@ -70,7 +70,7 @@ def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
 
 
 def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
-    """Return the cluster's status document (see `status/cluster.py`). Raise StopError if no node responds in time."""
+    """Return the report on Kafka (see `status/kafka_report.py`). Raise StopError if no node responds in time."""
     from stream_jobs.kafka_client.kafka_python import RequestFailedError
     from stream_jobs.kafka_client.reachability import UnreachableError
 
@@ -92,9 +92,9 @@ def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
 
 
 def _fetch_status_once(connection: KafkaConnection) -> ClusterReport:
-    from edgewater_server.status.cluster import WORKER_GROUP_PREFIX, build_cluster_report
+    from edgewater_server.status.kafka_report import WORKER_GROUP_PREFIX, build_cluster_report
     from stream_jobs.kafka_client import BRIDGE_GROUP
-    from stream_jobs.kafka_client.cluster_health import ClusterClient
+    from stream_jobs.kafka_client.health import ClusterClient
 
     with contextlib.closing(ClusterClient(connection, timeout_s=_TIMEOUT_S)) as client:
         partitions = client.describe_partitions(_TOPICS)
@@ -130,7 +130,7 @@ def _read_shard_table(connection: KafkaConnection) -> ShardTable | None:
 
 def print_cluster_report(document: ClusterReport, *, verbose: bool = False) -> None:
     """Print a cluster status document as text."""
-    from edgewater_server.status.cluster_text import format_cluster_report
+    from edgewater_server.status.kafka_report_text import format_cluster_report
 
     colour = sys.stdout.isatty() and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb"
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None

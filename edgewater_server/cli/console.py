@@ -28,7 +28,7 @@ from edgewater_server.console_users import (
 )
 from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.site.data_folder import ignore_data_in_git
-from edgewater_server.status.cluster_source import find_cluster, follow_cluster
+from edgewater_server.status.topic_source import find_cluster, follow_cluster
 from stream_jobs.shared_status.sharing import share_status
 
 __all__ = ["add_console_command"]
@@ -180,7 +180,7 @@ def _describe_user(name: str, user: ConsoleUser) -> str:
 
 def _manage_user(arguments: argparse.Namespace) -> int:
     """Run `console password`, `console limit` or `console revoke`."""
-    from stream_jobs.cluster_hosts import require_first_host
+    from stream_jobs.cluster.hosts import require_first_host
 
     require_first_host(arguments.dir)
     name = arguments.name

@@ -18,10 +18,10 @@ from edgewater.protocol.names import check_device_or_child, get_gateway
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.plurals import count_of
 from edgewater_server.cli.device_registry import add_subcommand, check_devices_exist
-from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.reader import observe_stack, open_stack_lake
+from edgewater_server.status.topic_source import find_cluster, follow_cluster
 from lake.devices.expectation import RETIRED, is_retired
-from stream_jobs.cluster_hosts import require_first_host
+from stream_jobs.cluster.hosts import require_first_host
 
 from .ca_hosts import report_outdated_hosts
 

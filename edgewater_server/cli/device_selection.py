@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError
-from edgewater_server.status.cluster_source import find_cluster, follow_cluster
 from edgewater_server.status.reader import observe_stack
+from edgewater_server.status.topic_source import find_cluster, follow_cluster
 from lake.devices.selector import parse_selector
 
 if TYPE_CHECKING:

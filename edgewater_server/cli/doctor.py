@@ -71,7 +71,7 @@ def _report_health(arguments: argparse.Namespace) -> int:
     """Print a short summary. `status` and `agent doctor` have the details."""
     from edgewater.text.doctor_findings import format_findings
     from edgewater_server.doctor.connections import FAILED, check_connections
-    from edgewater_server.status.cluster_source import find_cluster
+    from edgewater_server.status.topic_source import find_cluster
 
     findings = check_connections(arguments.config)
     is_ok = all(finding.status != FAILED for finding in findings)
@@ -104,8 +104,8 @@ def _report_health(arguments: argparse.Namespace) -> int:
 
 
 def _has_running_services(directory: Path, cluster: KafkaConnection | None) -> bool:
-    from edgewater_server.status.cluster_source import follow_cluster
     from edgewater_server.status.reader import observe_stack, read_status_files
+    from edgewater_server.status.topic_source import follow_cluster
 
     if any(read_status_files(directory)[1].values()):
         return True
@@ -119,9 +119,9 @@ def _has_running_services(directory: Path, cluster: KafkaConnection | None) -> b
 def _list_problems_and_warnings(
     directory: Path, cluster: KafkaConnection | None
 ) -> tuple[list[str], list[WarningEntry]]:
-    from edgewater_server.status.cluster_source import follow_cluster
     from edgewater_server.status.reader import observe_stack
     from edgewater_server.status.report import build_status_report
+    from edgewater_server.status.topic_source import follow_cluster
 
     try:
         with follow_cluster(directory, cluster):

@@ -31,9 +31,9 @@ from edgewater.status.decoding import load_status
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
-from edgewater_server.kafka.cluster import KafkaSettings
+from edgewater_server.kafka.nodes import KafkaSettings
 from edgewater_server.site.data_directory import find_lock_holder
-from edgewater_server.status.cluster_types import ClusterReport
+from edgewater_server.status.kafka_report_types import ClusterReport
 from stream_jobs.kafka_connection import KafkaConnection
 
 __all__ = ["print_cluster_status", "read_cluster_status", "start_cluster", "stop_cluster"]

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
 from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.status.cluster_source import add_cluster_options, follow_cluster, resolve_cluster
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
+from edgewater_server.status.topic_source import add_cluster_options, follow_cluster, resolve_cluster
 from stream_jobs.kafka_connection import KafkaConnection
 
 __all__ = ["add_status_command"]

@@ -47,7 +47,7 @@ from edgewater_server.ca.host_messages import (
     hash_text,
 )
 from edgewater_server.ca.sensor_passwords import PASSWORDS
-from stream_jobs.cluster_hosts import CLUSTER_FOLDER, HOSTS_FILE, Host, read_host_name
+from stream_jobs.cluster.hosts import CLUSTER_FOLDER, HOSTS_FILE, Host, read_host_name
 
 from .ca_client import ask_ca
 

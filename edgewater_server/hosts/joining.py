@@ -21,7 +21,7 @@ from edgewater.tls.identity_files import (
 )
 from edgewater_server.ca.database import DATABASE
 from edgewater_server.ca.host_messages import JOIN_PATH, JoinGrant, JoinRequest, hash_text
-from stream_jobs.cluster_hosts import FIRST_HOST, HOST_NAME_FILE, HOSTS_FILE, read_host_name
+from stream_jobs.cluster.hosts import FIRST_HOST, HOST_NAME_FILE, HOSTS_FILE, read_host_name
 
 from .ca_client import ask_ca, create_pinned_context
 from .host_files import HOST_FOLDER, fetch_host_files, has_all_files, read_text_or_empty, stage_key

@@ -38,7 +38,7 @@ from lake.stores.location import has_lake
 from lake.stores.object_store_url import is_url
 from lake.transaction_log.identity import open_storage
 from lake.user_transactions.commit import commit_pending_rows
-from stream_jobs.cluster_hosts import require_first_host
+from stream_jobs.cluster.hosts import require_first_host
 
 from .log_drain import MovingStack, drain_log
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from edgewater.status.jobs import WorkerStatus
 
-from .project_follower import ProjectFollower
+from .hosts.project_follower import ProjectFollower
 from .stack import Stack
 from .watched_files import JobFile, Version
 

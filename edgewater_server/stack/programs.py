@@ -21,10 +21,10 @@ from stream_jobs.jobs.file_detection import detect_file_kinds
 
 from .auto_reload import AutoReloader
 from .event_labels import WARNING
+from .hosts.project_follower import ProjectFollower
 from .job_processes import JobProcesses
 from .kept_versions import KeptVersions
 from .loaded_items import wait_for_functions
-from .project_follower import ProjectFollower
 from .stack import START_TIMEOUT_S, Stack
 from .up_options import UpOptions, name_job_workers
 from .watched_files import (

@@ -11,7 +11,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.settings.project import find_settings_file, read_project_files
 from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
-from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
+from stream_jobs.cluster.hosts import FIRST_HOST, read_host_name
 from stream_jobs.jobs.file_detection import detect_file_kinds, parse_source
 
 from .up_addresses import ALL_INTERFACES

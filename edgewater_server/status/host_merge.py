@@ -19,7 +19,7 @@ from edgewater.status.base import Status
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.services import UpStatus
-from stream_jobs.cluster_hosts import Host, qualify_name
+from stream_jobs.cluster.hosts import Host, qualify_name
 from stream_jobs.shared_status.records import HEARTBEAT_S
 
 from .host_view import HostState, HostView, Membership, RemoteService

@@ -11,7 +11,7 @@ from edgewater.status.conditions import Condition
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.services import CaStatus, UpStatus
 from edgewater.text.units import format_duration
-from stream_jobs.cluster_hosts import FIRST_HOST, qualify_name
+from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 from stream_jobs.shared_status.records import ROSTER_WINDOW_S
 
 from .host_view import HostState, HostView

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from edgewater.status.base import Status
-from stream_jobs.cluster_hosts import FIRST_HOST, Cluster, Host
+from stream_jobs.cluster.hosts import FIRST_HOST, Cluster, Host
 
 __all__ = ["TAKEOVER_S", "HostState", "HostView", "Membership", "RemoteService"]
 

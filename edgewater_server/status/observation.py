@@ -10,7 +10,7 @@ from edgewater.status.base import Status
 from edgewater.status.decoding import DEVICES_SUFFIX
 from edgewater.status.ingest import DeviceEntry
 from edgewater.status.services import UpStatus
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 
 from .disk_space import DiskSpace
 from .host_view import HostView, Membership, RemoteService

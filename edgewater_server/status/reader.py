@@ -17,7 +17,7 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import STATUS_BYTES_MAX, is_foreign_link
 from edgewater.system.processes.process_state import memory_bytes
 from lake.stores.location import LAKE_SUBFOLDER, locate_lake
-from stream_jobs.cluster_hosts import HOSTS_FILE, read_cluster
+from stream_jobs.cluster.hosts import HOSTS_FILE, read_cluster
 
 from .disk_space import DiskSpace, measure_disks
 from .host_view import Membership
@@ -51,7 +51,7 @@ class RemoteSource(Protocol):
 
 
 REMOTE_SOURCES: dict[Path, RemoteSource] = {}
-"""The cluster that each directory stands for in this process; see `cluster_source.follow_cluster()`."""
+"""The cluster that each directory stands for in this process; see `topic_source.follow_cluster()`."""
 
 
 def _read_status_file(run_dir: Path, name: str) -> Status | None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from edgewater.errors import RetryError
 from edgewater.status.jobs import WorkerStatus
 
-from .cluster_source import find_cluster, follow_cluster
+from .topic_source import find_cluster, follow_cluster
 
 __all__ = ["read_retention"]
 

@@ -14,7 +14,7 @@ from edgewater.status.conditions import Condition, make_warning
 from edgewater.status.ingest import SourceStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import LowDiskEntry, UpStatus
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.kafka_connection import format_unreported_warning
 
 from .command_options import find_directory_options

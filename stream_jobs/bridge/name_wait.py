@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RetryError, StopError
 from edgewater.status.ingest import BridgeStatus
 from edgewater.status.status_file import StatusFile
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.shard_sets import GROUPED
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def wait_for_name(settings: BridgeSettings, stopping: threading.Event) -> None:
     if settings.shards != GROUPED:
         return
     from stream_jobs.kafka_client import BRIDGE_GROUP
-    from stream_jobs.kafka_client.cluster_health import ClusterClient
+    from stream_jobs.kafka_client.health import ClusterClient
 
     name = qualify_name(settings.name)
     status_file = StatusFile(settings.run_dir or None, settings.name)

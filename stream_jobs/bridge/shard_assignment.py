@@ -19,7 +19,7 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_SHARDS
 from edgewater.status.notices import Notice
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
 from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards

@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from edgewater.errors import StopError
-from stream_jobs.cluster_hosts import FIRST_HOST, read_host_name
+from stream_jobs.cluster.hosts import FIRST_HOST, read_host_name
 
 __all__ = ["add_lake_option", "check_first_host"]
 

@@ -54,7 +54,7 @@ class _HostedJob:
 
     def __init__(self, lake: Commits, probe: LakeProbe, settings: WorkerSettings, job: str, offer: RunnerEntry) -> None:
         from lake.names.references import Kind, Reference
-        from stream_jobs.project.lake_digests import guard_job
+        from stream_jobs.cluster.lake_digests import guard_job
 
         from .host import start_steps
         from .runner_socket import RemoteRunner

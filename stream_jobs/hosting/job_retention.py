@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from lake.compaction.retention_policy import parse_retention
-from stream_jobs.project.digests import is_further_host
+from stream_jobs.cluster.digests import is_further_host
 from stream_jobs.worker.settings import WorkerSettings
 
 __all__ = ["read_job_retention"]

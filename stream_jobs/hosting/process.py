@@ -27,6 +27,7 @@ from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from edgewater.system.processes.stop_signals import handle_stop_signals, handle_stop_signals_in_loop
 from lake.compaction.retention_policy import parse_retention
+from stream_jobs.cluster.digests import get_job_digest
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.hosting.deletion_watch import DeletionWatch
 from stream_jobs.hosting.job_process import become_light_process
@@ -37,7 +38,6 @@ from stream_jobs.hosting.status_files import can_share_engine, get_engine_name, 
 from stream_jobs.jobs.step_watchdog import describe_blocked_call, start_step_watchdog
 from stream_jobs.lake_exit import leave_lake
 from stream_jobs.lake_probe import LakeProbe
-from stream_jobs.project.digests import get_job_digest
 from stream_jobs.worker.consuming.event_loop import run_event_loop
 from stream_jobs.worker.consuming.log_connection import check_group, check_topics, connect_to_log
 from stream_jobs.worker.consuming.unowned_partitions import watch_unowned_partitions
@@ -46,11 +46,11 @@ from stream_jobs.worker.stack_start import StackStart, may_create_lake
 
 if TYPE_CHECKING:
     from lake.commits import Commits
+    from stream_jobs.cluster.lake_digests import ProjectWatch
     from stream_jobs.hosting.host import OwnEngine
     from stream_jobs.hosting.tombstone_copier import TombstoneCopier
     from stream_jobs.jobs.job import Job
     from stream_jobs.kafka_client import LogClient
-    from stream_jobs.project.lake_digests import ProjectWatch
     from stream_jobs.worker.consuming.faust_source import FaustSource, RecordSink
     from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
     from stream_jobs.worker.maintenance_thread import MaintenanceThread
@@ -139,16 +139,16 @@ def _run_without_consumer(settings: WorkerSettings, job: Job, *, stays: bool) ->
 
 def _open_lake(settings: WorkerSettings) -> Commits:
     from lake.commits import open_commits
-    from stream_jobs.project.lake_digests import guard_job
+    from stream_jobs.cluster.lake_digests import guard_job
 
     return guard_job(open_commits(settings.lake, create=may_create_lake(), polls=True), get_job_digest())
 
 
 def _register(lake: Commits, settings: WorkerSettings, job: Job, *, keeps_running: bool = True) -> str:
     """Put the job in the catalog and return its id. Raise StopError if it is refused."""
+    from stream_jobs.cluster.lake_digests import store_own_digests
     from stream_jobs.engine.registration import register_job
     from stream_jobs.jobs.queries import lint_queries
-    from stream_jobs.project.lake_digests import store_own_digests
 
     store_own_digests(lake)  # From now on, the other hosts of a cluster cannot write with the previous version.
     job_id = register_job(lake, job, read_job_retention(settings), keeps_previous=keeps_running)
@@ -353,8 +353,8 @@ class _WorkerProcess:
     def _build_components(self) -> tuple[WorkerService, FaustSource, _ErrorRecordingSink]:
         from lake.tables.staging import PositionUpdate
         from lake.user_transactions.guard import AppendGuard
+        from stream_jobs.cluster.lake_digests import ProjectWatch
         from stream_jobs.hosting.stopped_jobs import StoppedJobWatch
-        from stream_jobs.project.lake_digests import ProjectWatch
         from stream_jobs.worker.consuming.faust_source import FaustSource
         from stream_jobs.worker.reporting.clock_step_watch import ClockStepWatch
         from stream_jobs.worker.reporting.dead_letter_counter import DeadLetterCounter

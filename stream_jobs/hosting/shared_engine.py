@@ -7,9 +7,9 @@ import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from stream_jobs.cluster.digests import get_job_digest
 from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.jobs.step_watchdog import describe_blocked_call
-from stream_jobs.project.digests import get_job_digest
 
 from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, read_engine_statuses
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError
 from lake.snapshots.progress import SLOTS
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name
+from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake
 from stream_jobs.kafka_client import get_consumer_group
 from stream_jobs.lake_probe import LakeProbe

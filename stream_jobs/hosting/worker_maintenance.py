@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.maintenance.scheduler import Maintenance
     from lake.transaction_log.log_state import PositionState
+    from stream_jobs.cluster.lake_digests import ProjectWatch
     from stream_jobs.group_lake import GroupLake
-    from stream_jobs.project.lake_digests import ProjectWatch
 
 __all__ = ["choose_maintenance_slots", "create_maintenance_thread"]
 

@@ -19,8 +19,8 @@ from edgewater.system.crash_points import crash_point
 from stream_jobs.kafka_connection import KafkaConnection
 
 from . import topic_setup
-from .cluster_health import ConsumerGroupState, parse_group
 from .connecting import RECONNECT_BACKOFF_MAX_MS, as_connection, create_client
+from .health import ConsumerGroupState, parse_group
 from .kafka_python import (
     KafkaAdminClient,
     KafkaConsumer,

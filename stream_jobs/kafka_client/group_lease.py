@@ -15,8 +15,8 @@ from typing import Any
 
 from edgewater.errors import RetryError, StopError
 
-from .cluster_health import parse_group
 from .connecting import RECONNECT_BACKOFF_MAX_MS, create_client
+from .health import parse_group
 from .kafka_python import KafkaAdminClient, translating_errors
 from .membership import HEARTBEATS_PER_SESSION, MemberSettings
 

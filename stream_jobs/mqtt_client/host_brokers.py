@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from edgewater.protocol.mqtt_url import parse_mqtt_url
-from stream_jobs.cluster_hosts import get_cluster
+from stream_jobs.cluster.hosts import get_cluster
 
 __all__ = ["BrokerTarget", "list_brokers"]
 

@@ -14,7 +14,7 @@ from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, FIRST_HOST, get_cluster, get_host_name
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, FIRST_HOST, get_cluster, get_host_name
 
 __all__ = ["RELAYING_SERVICES", "RelayedStatus", "find_cluster_host", "get_release", "read_relayed_statuses"]
 

@@ -24,7 +24,7 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater.status import status_file
 from edgewater.system.clock import Clock, SystemClock
 from edgewater.system.processes.process_state import memory_bytes
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.presence.tracker import PresenceRecord
 
 from . import records

@@ -17,7 +17,7 @@ import time
 from collections.abc import Mapping
 
 from edgewater.protocol.topics import LOG_SHARDS
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, qualify_name
+from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name, qualify_name
 from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
 from stream_jobs.group_lake import GroupLake, OtherLakeError, find_refusals
 from stream_jobs.kafka_client import ALARMS_GROUP, Assignor, GroupMembership, MemberSettings

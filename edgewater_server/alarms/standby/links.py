@@ -14,10 +14,10 @@ import time
 from collections.abc import Callable, Iterator
 
 from edgewater.errors import RetryError
+from stream_jobs.cluster.digests import ALARMS, GRANTS, measure_project_link
 from stream_jobs.failover import BROKEN_AFTER_S
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
-from stream_jobs.project.digests import ALARMS, GRANTS, measure_project_link
 
 __all__ = ["HUNG_AFTER_S", "LOOP_LINK", "AlarmLinks"]
 

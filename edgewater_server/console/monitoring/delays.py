@@ -16,7 +16,7 @@ from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report_types import ProblemEntry, StatusReport
-from stream_jobs.cluster_hosts import FIRST_HOST, qualify_name
+from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 
 __all__ = ["NOT_RUNNING", "Delay", "affects_job", "list_delays", "list_job_delays"]
 

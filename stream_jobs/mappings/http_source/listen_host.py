@@ -6,7 +6,7 @@ import errno
 import logging
 import socket
 
-from stream_jobs.cluster_hosts import get_cluster
+from stream_jobs.cluster.hosts import get_cluster
 
 __all__ = ["choose_listen_host"]
 

@@ -18,7 +18,7 @@ from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
 from edgewater.status.ingest import BrokerEntry, MappingEntry, MappingStatus
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
-from stream_jobs.cluster_hosts import is_in_cluster
+from stream_jobs.cluster.hosts import is_in_cluster
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.mappings.placement import describe_mixed_brokers, refuse_mixed_brokers

@@ -19,7 +19,7 @@ import msgspec
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.topics import LOG_SHARDS
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import Assignor, GroupMembership, MemberSettings
 from stream_jobs.kafka_client.acls import MAPPINGS_GROUP

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from stream_jobs.project.digests import ELECTED_MAPPINGS, PROJECT_LINK, measure_project_link
+from stream_jobs.cluster.digests import ELECTED_MAPPINGS, PROJECT_LINK, measure_project_link
 
 __all__ = ["SERVICE_LINKS", "MappingLinks"]
 

@@ -21,14 +21,14 @@ from pathlib import Path
 
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.notices import Notice
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name, is_in_cluster, qualify_name
+from stream_jobs.cluster.digests import PROJECT_LINK
+from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name, is_in_cluster, qualify_name
 from stream_jobs.failover import LinkWatchdog
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.placement import Placement, place_mapping
 from stream_jobs.mappings.settings import NAME_DEFAULT, MappingSettings
 from stream_jobs.mappings.source import Role
 from stream_jobs.mappings.sources import MappingSources
-from stream_jobs.project.digests import PROJECT_LINK
 from stream_jobs.shared_status.stack_id import get_stack_id
 
 from .conflicts import describe_namesakes

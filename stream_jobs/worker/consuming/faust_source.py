@@ -48,7 +48,7 @@ from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.snapshots.progress import SLOTS
-from stream_jobs.cluster_hosts import qualify_name
+from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka_client import get_consumer_group
 from stream_jobs.kafka_connection import KafkaConnection

@@ -18,9 +18,9 @@ from edgewater_server.ca.host_service import sync_host
 from edgewater_server.hosts import host_files
 from lake.commits import open_commits
 from lake.snapshots.progress import ProgressStore
-from stream_jobs.cluster_hosts import read_cluster
-from stream_jobs.project.digests import compute_digest, decode_digests, describe_difference
-from stream_jobs.project.lake_digests import DIGESTS_POSITION, guard_job
+from stream_jobs.cluster.digests import compute_digest, decode_digests, describe_difference
+from stream_jobs.cluster.hosts import read_cluster
+from stream_jobs.cluster.lake_digests import DIGESTS_POSITION, guard_job
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.compatibility.releases.write_hosts_sample import BROKER_PORT, compute_digests
 

@@ -35,13 +35,13 @@ from edgewater_server.ca.stack_ca import open_stack_ca
 from edgewater_server.hosts import host_files
 from edgewater_server.hosts.ca_client import ask_ca
 from edgewater_server.hosts.joining import join_cluster
-from edgewater_server.stack.project_follower import compute_project_digests
+from edgewater_server.stack.hosts.project_follower import compute_project_digests
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, read_program
 from lake.commits import open_commits
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE
-from stream_jobs.project.digests import OWN_FILE, ProjectDigests, write_digests
-from stream_jobs.project.lake_digests import store_own_digests
+from stream_jobs.cluster.digests import OWN_FILE, ProjectDigests, write_digests
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE
+from stream_jobs.cluster.lake_digests import store_own_digests
 
 SETTINGS = """\
 [project]

@@ -17,7 +17,7 @@ from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake, OtherLakeError
 from stream_jobs.kafka_client import ensure_topics
 from stream_jobs.kafka_connection import KafkaConnection

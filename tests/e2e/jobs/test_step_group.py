@@ -14,7 +14,7 @@ from aiokafka.consumer.fetcher import Fetcher
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
 from lake.snapshots.progress import SLOTS
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake
 from stream_jobs.hosting.step_group import StepGroup
 from stream_jobs.kafka_client import LogClient

@@ -22,7 +22,7 @@ from kafka.admin import (
 
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
-from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode
 from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.support.forked import run

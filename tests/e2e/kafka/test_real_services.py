@@ -13,7 +13,7 @@ from kafka.admin import KafkaAdminClient, NewTopic
 from kafka.errors import KafkaError
 
 from edgewater.status.status_file import read_status
-from edgewater_server.kafka import cluster
+from edgewater_server.kafka import nodes
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient
@@ -92,8 +92,8 @@ def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
 ) -> None:
     """One random id in 64 looks like an option to Kafka's storage formatter."""
     requires("kafka")
-    monkeypatch.setattr(cluster.uuid, "uuid4", lambda: uuid.UUID(bytes=b"\xfb" + bytes(15)))
-    made = cluster.KafkaCluster(tmp_path, cluster.KafkaSettings())
+    monkeypatch.setattr(nodes.uuid, "uuid4", lambda: uuid.UUID(bytes=b"\xfb" + bytes(15)))
+    made = nodes.KafkaCluster(tmp_path, nodes.KafkaSettings())
     assert made.cluster_id.startswith("-")
     made.start()
     made.stop()

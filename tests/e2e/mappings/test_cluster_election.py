@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from edgewater.system.shared_files import last_good_files
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.shared_status.stack_id import STACK_ID_VARIABLE
 from tests.e2e.mappings.test_mapping import status
 from tests.e2e.mappings.test_standby import NUMBERS, Site, site, wait_for_roles, wait_until_undecided

@@ -9,7 +9,7 @@ from edgewater_server.status.host_view import Membership
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
-from stream_jobs.cluster_hosts import FIRST_HOST, Cluster, Host, qualify_name
+from stream_jobs.cluster.hosts import FIRST_HOST, Cluster, Host, qualify_name
 from tests.support.fakes.status_topic import FakeCluster, FakeService
 
 __all__ = ["FakeHost", "start_hosts"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port

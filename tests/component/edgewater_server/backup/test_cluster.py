@@ -27,8 +27,8 @@ from lake.commits import open_commits
 from lake.snapshots.progress import ProgressStore
 from lake.stores import object_store
 from lake.tables.staging import PositionUpdate
-from stream_jobs.cluster_hosts import HOST_NAME_FILE, HOSTS_FILE, Host
-from stream_jobs.project.lake_digests import DIGESTS_POSITION
+from stream_jobs.cluster.hosts import HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.cluster.lake_digests import DIGESTS_POSITION
 from tests.support.data.backups import DATA, Command, back_up, run_command
 from tests.support.data.lake_rows import landed_rows, readings
 from tests.support.services.moto_server import Moto

@@ -17,7 +17,7 @@ from edgewater_server.ca.sensor_passwords import add_sensor
 from edgewater_server.cli import ca, ca_hosts
 from edgewater_server.hosts.host_files import fetch_host_files
 from edgewater_server.hosts.joining import join_cluster
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
 from tests.support.fakes.first_host import FirstHost, serve_first_host
 from tests.support.ports import free_port
 

@@ -31,7 +31,7 @@ from edgewater_server.hosts.ca_client import ask_ca, create_pinned_context
 from edgewater_server.hosts.host_files import fetch_host_files
 from edgewater_server.hosts.host_sync import HostSync
 from edgewater_server.hosts.joining import join_cluster
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
 from tests.support.fakes.first_host import FirstHost, serve_first_host
 from tests.support.wait import until
 

@@ -10,7 +10,7 @@ import msgspec
 from edgewater.system.clock import SystemClock
 from lake.commits import open_commits
 from lake.devices.erasure import erase_device
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
 from stream_jobs.hosting import tombstone_copier
 from stream_jobs.hosting.tombstone_copier import TombstoneCopier
 from stream_jobs.mappings.erasure_notes import ErasureNotes, request_copy

@@ -16,7 +16,7 @@ from edgewater_server.cli.brokers import add_kafka_commands, add_mqtt_commands
 from edgewater_server.cli.ca import add_ca_commands
 
 WORK = (
-    "edgewater_server.mqtt_broker.service.run", "edgewater_server.kafka.cluster.run",
+    "edgewater_server.mqtt_broker.service.run", "edgewater_server.kafka.nodes.run",
     "edgewater_server.kafka.jars.fetch_jars",
     "edgewater_server.ca.service.run",
 )  # fmt: skip

@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.protocol.call_messages import REPLY_TOPIC_PREFIX, Offer, encode
 from edgewater_server.gateway.device_client import DeviceClient
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, FIRST_HOST, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, FIRST_HOST, HOSTS_FILE, Host
 from tests.support.data.certificates import Authority
 
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from edgewater_server.mqtt_broker.journal import decode_message
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_publish
 from tests.support.fakes.journaling_broker import mapping, run_broker
 

@@ -11,7 +11,7 @@ from edgewater_server.mqtt_broker.acl import AccessControlList, parse_grants
 from edgewater_server.mqtt_broker.connection import Credentials
 from edgewater_server.mqtt_broker.service_queues import choose_queue_type
 from edgewater_server.mqtt_broker.subscriber_queues import SubscriberQueue
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_publish
 from tests.support.fakes.journaling_broker import (
     list_journals,

@@ -13,7 +13,7 @@ from edgewater.status.status_file import StatusFile
 from edgewater_server.check.project import check_project
 from edgewater_server.site.cluster_mappings import check_cluster_mappings
 from edgewater_server.stack.up_options import UpOptions
-from stream_jobs.cluster_hosts import HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import HOSTS_FILE, Host
 
 
 @pytest.fixture

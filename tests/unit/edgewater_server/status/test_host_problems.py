@@ -11,7 +11,7 @@ from edgewater_server.console.monitoring.prometheus import format_metrics
 from edgewater_server.status.disk_space import DiskSpace, list_low_disks
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
-from stream_jobs.cluster_hosts import Host
+from stream_jobs.cluster.hosts import Host
 from stream_jobs.presence.tracker import PresenceRecord
 from tests.support.fakes.cluster_hosts import FakeHost, start_hosts
 from tests.support.fakes.status_topic import FakeCluster

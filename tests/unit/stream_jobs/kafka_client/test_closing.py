@@ -12,7 +12,7 @@ from kafka.net.selector import NetworkSelector
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS
 from stream_jobs.kafka_client import GroupMembership, LogClient, LogProducer, MemberSettings, ensure_topics
-from stream_jobs.kafka_client.cluster_health import ClusterClient
+from stream_jobs.kafka_client.health import ClusterClient
 from stream_jobs.kafka_client.topic_reader import TopicReader
 from tests.support.services.log_thread import LogThread, log_thread
 from tests.support.wait import DEADLINE_S, until

@@ -6,7 +6,7 @@ from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.silence import ingest_status
 from edgewater_server.check.alarms import check_alarms
 from lake.commits import open_commits
-from stream_jobs.cluster_hosts import HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import HOSTS_FILE, Host
 from stream_jobs.presence.tracker import PresenceRecord
 from tests.support.fakes.cluster_hosts import start_hosts
 from tests.support.fakes.status_topic import FakeCluster

@@ -11,7 +11,7 @@ from edgewater.errors import StopError
 from edgewater_server.alarms.standby import group_ownership
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Role
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.kafka_connection import KafkaConnection
 
 

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from edgewater.status.status_file import read_status
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.mappings.erasure_notes import ErasureNotes, list_copy_requests
 from stream_jobs.mappings.stack_journal import JournalAccess
 from tests.support.fakes.outbox_site import Site

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.mappings.definition.config import parse_mappings
 from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings

@@ -11,10 +11,10 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.plurals import count_of
 from stream_jobs.kafka_client import BRIDGE_GROUP
 from stream_jobs.kafka_client.acls import MAPPINGS_GROUP
-from stream_jobs.kafka_client.cluster_health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
+from stream_jobs.kafka_client.health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
 from stream_jobs.shard_sets import decode_assignment, format_shard_ranges
 
-from .cluster_types import (
+from .kafka_report_types import (
     BridgeGroup,
     BridgeMember,
     ClusterReport,

@@ -85,6 +85,6 @@ def follow_cluster(
     """
     if connection is None:
         return contextlib.nullcontext()
-    from .cluster_follower import follow_topic
+    from .topic_follower import follow_topic
 
     return follow_topic(directory, connection, reads_registry=reads_registry)

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from edgewater.status.services import HostSyncEntry
-
-from .stack import StackAddresses
+from edgewater_server.stack.stack import StackAddresses
 
 __all__ = ["BrokerPorts", "HostRole", "RoleLines"]
 

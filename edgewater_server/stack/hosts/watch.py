@@ -10,12 +10,11 @@ from collections.abc import Callable
 
 from edgewater.errors import StopError
 from edgewater.text.plurals import count_of
-from stream_jobs.cluster_hosts import FIRST_HOST, read_cluster, read_host_name
+from edgewater_server.stack.boot_plan import INGESTION
+from edgewater_server.stack.event_labels import WARNING
+from edgewater_server.stack.stack import Stack
+from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
-
-from .boot_plan import INGESTION
-from .event_labels import WARNING
-from .stack import Stack
 
 __all__ = ["ClusterWatch"]
 

@@ -20,7 +20,6 @@ from edgewater.status.periodic import PeriodicCheck
 from lake.commits import Commits
 from lake.snapshots.progress import ProgressStore
 from lake.transaction_log.log_state import LogState, PositionState
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, get_host_name, is_in_cluster
 
 from .digests import (
     FIRST_FILE,
@@ -34,6 +33,7 @@ from .digests import (
     read_digests,
     write_digests,
 )
+from .hosts import DIRECTORY_VARIABLE, get_host_name, is_in_cluster
 
 __all__ = ["DIGESTS_POSITION", "ProjectWatch", "guard_job", "store_own_digests"]
 

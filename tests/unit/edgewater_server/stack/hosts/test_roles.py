@@ -24,8 +24,8 @@ from edgewater.tls.identity import server_context
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.hosts import host_sync, joining
-from edgewater_server.stack import cluster_checks, cluster_watch, first_host, further_host
 from edgewater_server.stack.boot_plan import BootPlan
+from edgewater_server.stack.hosts import checks, first_host, further_host, watch
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
@@ -63,8 +63,8 @@ def outside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     fakes = SimpleNamespace(kafka=Mock(), bucket=Mock(return_value=True), join=Mock(side_effect=join))
     fakes.sync = host_sync.SyncStatus(problem="the CA does not answer")
     monkeypatch.setattr("edgewater_server.stack.stack.check_external_log", fakes.kafka)
-    monkeypatch.setattr(cluster_checks, "check_external_log", fakes.kafka)
-    monkeypatch.setattr(cluster_checks, "check_bucket", fakes.bucket)
+    monkeypatch.setattr(checks, "check_external_log", fakes.kafka)
+    monkeypatch.setattr(checks, "check_bucket", fakes.bucket)
     monkeypatch.setattr(first_host, "check_bucket", fakes.bucket)
     monkeypatch.setattr(further_host, "check_other_workers", Mock())
     monkeypatch.setattr(joining, "join_cluster", fakes.join)
@@ -206,7 +206,7 @@ def test_retired_host_stops_and_says_what_its_journal_still_has(
     outside: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", Mock())
-    monkeypatch.setattr(cluster_watch, "DRAIN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(watch, "DRAIN_TIMEOUT_S", 0.0)
     monkeypatch.setattr("edgewater_server.mqtt_broker.journal.read_journal", lambda _: Mock(records=[b"1", b"2"]))
     with start(join="line") as host:
         (DATA / "mqtt-journal").mkdir()

@@ -19,11 +19,18 @@ from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.cluster_mappings import check_cluster_mappings
+from edgewater_server.stack.boot_plan import BootPlan
+from edgewater_server.stack.event_labels import WARNING
+from edgewater_server.stack.gateway_service import start_gateway
+from edgewater_server.stack.migration_check import check_other_workers
+from edgewater_server.stack.stack import Stack, StackAddresses
+from edgewater_server.stack.up_addresses import ALL_INTERFACES, PortChooser, choose_hosts, get_requested_port
+from edgewater_server.stack.up_options import UpOptions
+from edgewater_server.stack.up_output import UpOutput
 from edgewater_server.supervisor import block_interrupts
-from stream_jobs.cluster_hosts import FIRST_HOST, read_cluster, read_host_name
+from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 
-from .boot_plan import BootPlan
-from .cluster_checks import (
+from .checks import (
     check_original_stopped,
     check_shared_lake,
     check_unused_folder,
@@ -31,14 +38,7 @@ from .cluster_checks import (
     list_missing_access,
     list_unshared_parts,
 )
-from .event_labels import WARNING
-from .gateway_service import start_gateway
-from .host_role import BrokerPorts, RoleLines
-from .migration_check import check_other_workers
-from .stack import Stack, StackAddresses
-from .up_addresses import ALL_INTERFACES, PortChooser, choose_hosts, get_requested_port
-from .up_options import UpOptions
-from .up_output import UpOutput
+from .role import BrokerPorts, RoleLines
 
 if TYPE_CHECKING:
     from edgewater_server.hosts.host_sync import HostSync

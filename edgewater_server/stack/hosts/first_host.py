@@ -14,25 +14,25 @@ from edgewater.settings.loading import load_settings
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
+from edgewater_server.stack.boot_plan import BootPlan
+from edgewater_server.stack.controller_service import start_controller
+from edgewater_server.stack.event_labels import WARNING
+from edgewater_server.stack.gateway_service import start_gateway
+from edgewater_server.stack.last_run import LastRun
+from edgewater_server.stack.migration_check import check_migrated, check_other_workers
+from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack.settings_check import check_bucket
+from edgewater_server.stack.stack import Stack, StackAddresses
+from edgewater_server.stack.up_addresses import PortChooser, choose_hosts, get_requested_port
+from edgewater_server.stack.up_options import UpOptions
+from edgewater_server.stack.up_output import UpOutput
 from lake.stores.location import find_lake_of
 from lake.stores.object_store_url import is_url
-from stream_jobs.cluster_hosts import read_cluster
+from stream_jobs.cluster.hosts import read_cluster
 from stream_jobs.worker.stack_start import EXISTING_LAKE_VARIABLE
 
-from .boot_plan import BootPlan
-from .cluster_checks import list_unshared_parts
-from .controller_service import start_controller
-from .event_labels import WARNING
-from .gateway_service import start_gateway
-from .host_role import BrokerPorts, RoleLines
-from .last_run import LastRun
-from .migration_check import check_migrated, check_other_workers
-from .remote_devices import RemoteDeviceAccess
-from .settings_check import check_bucket
-from .stack import Stack, StackAddresses
-from .up_addresses import PortChooser, choose_hosts, get_requested_port
-from .up_options import UpOptions
-from .up_output import UpOutput
+from .checks import list_unshared_parts
+from .role import BrokerPorts, RoleLines
 
 __all__ = ["FirstHost"]
 

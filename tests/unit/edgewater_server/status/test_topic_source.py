@@ -9,7 +9,7 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.status.cluster_source import find_cluster, find_cluster_log
+from edgewater_server.status.topic_source import find_cluster, find_cluster_log
 
 KAFKA = '[kafka_client]\nbootstrap_servers = "kafka:9092"\n'
 EXTERNAL = {"stack_id": "here", "bootstrap_servers": "kafka:9092"}

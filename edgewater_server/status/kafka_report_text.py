@@ -8,7 +8,7 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
 from edgewater.text.units import format_duration
 
-from .cluster_types import BridgeGroup, ClusterReport, ShardTableEntry, TopicEntry, WorkerGroup
+from .kafka_report_types import BridgeGroup, ClusterReport, ShardTableEntry, TopicEntry, WorkerGroup
 
 __all__ = ["format_cluster_report"]
 

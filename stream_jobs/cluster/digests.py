@@ -20,8 +20,9 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.status.jobs import ProjectDifference
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.shared_files import last_good_files
-from stream_jobs.cluster_hosts import FIRST_HOST, get_host_name
 from stream_jobs.failover import BROKEN_AFTER_S
+
+from .hosts import FIRST_HOST, get_host_name
 
 __all__ = [
     "ALARMS",

@@ -15,14 +15,13 @@ from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
 from edgewater_server.site.configuration import StackConfig
 from edgewater_server.site.data_directory import check_port
+from edgewater_server.stack.absent_secrets import find_absent_secrets
+from edgewater_server.stack.settings_check import check_bucket, check_external_log
+from edgewater_server.stack.stack import Stack
 from lake.stores.object_store_url import is_url
-from stream_jobs.cluster_hosts import Cluster
+from stream_jobs.cluster.hosts import Cluster
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.shared_status.settings import StatusSettings
-
-from .absent_secrets import find_absent_secrets
-from .settings_check import check_bucket, check_external_log
-from .stack import Stack
 
 __all__ = [
     "check_original_stopped",

@@ -1,7 +1,7 @@
 """In a cluster, compute the digests of the versions that `up` runs, and say which jobs this host may run.
 
 A digest leaves out what may differ between hosts with the same project: its folder, line endings, the comments and
-layout of the settings, the sections that have addresses, and passwords. See `stream_jobs/project/`.
+layout of the settings, the sections that have addresses, and passwords. See `stream_jobs/cluster/`.
 """
 
 from __future__ import annotations
@@ -19,15 +19,14 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
 from edgewater.system.shared_files.last_good_files import reading_copies
 from edgewater_server.site.configuration import ALARM_SETTINGS
+from edgewater_server.stack.event_labels import WARNING
+from edgewater_server.stack.stack import Stack
+from edgewater_server.stack.watched_files import Program, Version, parse_tables
 from lake.compaction.retention_policy import parse_retention
-from stream_jobs.cluster_hosts import FIRST_HOST, has_other_hosts, read_host_name
-from stream_jobs.project import digests
-from stream_jobs.project.digests import SETTINGS, ProjectDigests, compute_digest
+from stream_jobs.cluster import digests
+from stream_jobs.cluster.digests import SETTINGS, ProjectDigests, compute_digest
+from stream_jobs.cluster.hosts import FIRST_HOST, has_other_hosts, read_host_name
 from stream_jobs.worker.settings import WorkerSettings
-
-from .event_labels import WARNING
-from .stack import Stack
-from .watched_files import Program, Version, parse_tables
 
 __all__ = ["ProjectFollower", "compute_project_digests"]
 

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import SettingsError, StopError
-from edgewater_server.kafka import class_data_archive, cluster, jars
-from edgewater_server.kafka.cluster import KafkaCluster, KafkaSettings
+from edgewater_server.kafka import class_data_archive, jars, nodes
+from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
 from edgewater_server.kafka.server_properties import KafkaNode, node_properties, tls_properties
 from tests.support.data.certificates import Authority
 from tests.support.faults.failing_files import watch_files
@@ -26,11 +26,11 @@ from tests.support.wait import until
 @pytest.fixture
 def pretended_java(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the cluster believe that Java and the jars are installed."""
-    monkeypatch.setattr(cluster, "java_command", lambda: "/usr/bin/java")
-    monkeypatch.setattr(cluster, "class_path", lambda: "jars/*")
+    monkeypatch.setattr(nodes, "java_command", lambda: "/usr/bin/java")
+    monkeypatch.setattr(nodes, "class_path", lambda: "jars/*")
 
 
-def nodes(count: int) -> tuple[KafkaNode, ...]:
+def make_nodes(count: int) -> tuple[KafkaNode, ...]:
     """Return nodes with arbitrary ports."""
     return tuple(KafkaNode(number=i + 1, port=9000 + i, controller_port=9100 + i) for i in range(count))
 
@@ -42,7 +42,7 @@ def test_pom_and_code_pin_the_same_kafka_version() -> None:
 
 
 def test_three_nodes_use_three_replicas_two_in_sync_and_no_unclean_election() -> None:
-    found = node_properties(nodes(3)[1], nodes(3), "127.0.0.1", Path("data"))
+    found = node_properties(make_nodes(3)[1], make_nodes(3), "127.0.0.1", Path("data"))
     assert found["default.replication.factor"] == "3"
     assert found["min.insync.replicas"] == "2"
     assert found["unclean.leader.election.enable"] == "false"
@@ -51,7 +51,7 @@ def test_three_nodes_use_three_replicas_two_in_sync_and_no_unclean_election() ->
 
 
 def test_single_node_uses_one_replica_and_does_not_auto_create_topics() -> None:
-    found = node_properties(nodes(1)[0], nodes(1), "127.0.0.1", Path("data"))
+    found = node_properties(make_nodes(1)[0], make_nodes(1), "127.0.0.1", Path("data"))
     assert {value for name, value in found.items() if name.endswith("replication.factor")} == {"1"}
     assert found["auto.create.topics.enable"] == "false"
 
@@ -96,9 +96,9 @@ def fake_node_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
         "echo Kafka Server started\nexec sleep 3600\n"
     )
     java.chmod(0o755)
-    monkeypatch.setattr(cluster, "java_command", lambda: str(java))
-    monkeypatch.setattr(cluster, "class_path", lambda: "jars/*")
-    monkeypatch.setattr(cluster, "ensure_class_archive", lambda *_: None)
+    monkeypatch.setattr(nodes, "java_command", lambda: str(java))
+    monkeypatch.setattr(nodes, "class_path", lambda: "jars/*")
+    monkeypatch.setattr(nodes, "ensure_class_archive", lambda *_: None)
     kafka = KafkaCluster(tmp_path, KafkaSettings(nodes=3))
     yield kafka
     kafka.stop()
@@ -153,8 +153,8 @@ def test_non_loopback_host_requires_a_matching_log_certificate(tmp_path: Path) -
 
 
 def test_tls_properties_require_mutual_tls_and_acls_on_all_listeners() -> None:
-    node = nodes(3)[1]
-    found = node_properties(node, nodes(3), "log.lan", Path("data"))
+    node = make_nodes(3)[1]
+    found = node_properties(node, make_nodes(3), "log.lan", Path("data"))
     found |= tls_properties(
         node, "log.lan", Path("identity.pem"), Path("authorities.pem"), ["service:log", "service:x"]
     )
@@ -166,7 +166,7 @@ def test_tls_properties_require_mutual_tls_and_acls_on_all_listeners() -> None:
 
 
 def test_missing_java_error_names_the_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "java_command", lambda: None)
+    monkeypatch.setattr(nodes, "java_command", lambda: None)
     with pytest.raises(StopError, match="apt-get install openjdk"):
         KafkaCluster(tmp_path, KafkaSettings())
 

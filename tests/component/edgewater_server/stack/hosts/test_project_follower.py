@@ -19,15 +19,17 @@ from edgewater.status.jobs import WorkerStatus
 from edgewater.system.shared_files import last_good_files
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack.hosts.project_follower import ProjectFollower
 from edgewater_server.stack.job_processes import JobProcesses
-from edgewater_server.stack.project_follower import ProjectFollower
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, read_program
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
 from lake.refresh import catalog_change
 from lake.snapshots.progress import ProgressStore
-from stream_jobs.cluster_hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.cluster.digests import JOB_VARIABLE, PROJECT_LINK
+from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
+from stream_jobs.cluster.lake_digests import DIGESTS_POSITION, ProjectWatch, guard_job
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.failover import LinkWatchdog, select_able_members
@@ -36,8 +38,6 @@ from stream_jobs.hosting.job_retention import read_job_retention
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.mappings.standby.links import MappingLinks
-from stream_jobs.project.digests import JOB_VARIABLE, PROJECT_LINK
-from stream_jobs.project.lake_digests import DIGESTS_POSITION, ProjectWatch, guard_job
 from stream_jobs.worker.settings import WorkerSettings
 from tests.support.data.keyed_steps import StepHarness, catch_up, table_of
 

@@ -1,0 +1,1 @@
+"""What `edgewater up` does as the first host or a further host of a cluster."""

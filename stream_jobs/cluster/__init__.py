@@ -1,0 +1,8 @@
+"""What every service knows about a cluster: its hosts, and whether their projects agree.
+
+hosts.py          this host's name, and the list of the others
+digests.py        the digests of a host's project, their two local files, and their comparison
+lake_digests.py   the first host stores its digests in the lake, and the others fetch them
+
+`up` computes the digests of what it runs in `edgewater_server/stack/hosts/project_follower.py`.
+"""
