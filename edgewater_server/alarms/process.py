@@ -1,8 +1,8 @@
 """The main loop of `edgewater alarms run`: stand by, run the rules while this is the owner, and write the status.
 
 Guarantees: an owner that stops stores its state before a standby takes over. One that is fenced, or has yielded to a
-standby, pauses and then applies again behind the others. While the loop is blocked, a second thread writes the status
-and announces an outage of the lake.
+standby, pauses and then applies again behind the others, until a cluster's first host takes the alarms back. While the
+loop is blocked, a second thread writes the status and announces an outage of the lake.
 """
 
 from __future__ import annotations
@@ -25,8 +25,11 @@ from edgewater.system.processes.background_threads import start_thread_without_s
 from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.destinations import discard_destinations
+from edgewater_server.alarms.standby.handover import Handover
 from edgewater_server.alarms.standby.links import AlarmLinks
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Ownership, Role
+from edgewater_server.alarms.standby.preference import FirstHostPreference, is_first_of_cluster
+from edgewater_server.alarms.thresholds.worker_thresholds import StandbyThresholds
 from edgewater_server.status.reader import get_lake_location
 from edgewater_server.status.topic_source import is_directory_of_up
 from lake.commits import Commits, open_commits
@@ -76,11 +79,12 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
     if location := _wait_for_lake(directory, log, status, stopping):
         with open_commits(location, polls=True) as lake:
             links = AlarmLinks(LakeProbe(lake.storage))
+            preference = FirstHostPreference(directory)
             ownership: Ownership = FileOwnership(directory)
             if log is not None:
                 from edgewater_server.alarms.standby.group_ownership import GroupOwnership
 
-                group = GroupOwnership(log, links, GroupLake(lake))
+                group = GroupOwnership(log, links, GroupLake(lake), preference)
                 ownership = ChainedOwnership(ownership, group) if is_directory_of_up(directory) else group
 
             try:
@@ -89,6 +93,8 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
                 _report_refusal(status, str(error))
                 raise
             finally:
+                if stopping.is_set():
+                    preference.note_orderly_stop()
                 ownership.release()
     status.write(AlarmsStatus(state="stopped"))
     return 0
@@ -151,6 +157,7 @@ class _AlarmProcess:
         self._status = status
         self._stopping = stopping
         self._rule_watch = RuleWatch(lake, lambda: rules_file.rules, directory, file=rules_file.file)
+        self._thresholds = StandbyThresholds(directory, lake, lambda: rules_file.rules, lambda: ownership.is_standby)
         self._fields: dict[str, Any] = {}
         self._failed_s: float | None = None
         self._ownership_problem = ""
@@ -161,6 +168,7 @@ class _AlarmProcess:
     def run(self) -> None:
         self._outage.resume()
         self._rule_watch.start()
+        self._thresholds.start()
         watchdog = start_thread_without_signals(self._watch_links, "alarm watchdog")
         while self._wait_for_ownership():
             if reason := self._run_as_owner():
@@ -171,6 +179,7 @@ class _AlarmProcess:
         watchdog.join()
         self._outage.close()
         self._rule_watch.close()
+        self._thresholds.close()
 
     def _watch_links(self) -> None:
         """Report what the loop cannot while it is blocked."""
@@ -204,7 +213,7 @@ class _AlarmProcess:
         while not self._stopping.is_set():
             role = self._ownership.claim()
             if role is Role.OWNER:
-                if has_stood_by:
+                if has_stood_by or self._ownership.displaces_owner:
                     _log.info("this service takes over the alarms")
                     if find_cluster_host():
                         discard_destinations(self._directory)
@@ -223,25 +232,53 @@ class _AlarmProcess:
 
     def _run_as_owner(self) -> str:
         """Run the rules while this is the owner. Return why that has ended, unless the process is stopping."""
+        handover = Handover(self._lake, SystemClock()) if self._ownership.displaces_owner else None
+        while True:
+            if handover is not None:
+                self._wait_for_last_commit(handover)
+            try:
+                self._run_service()
+            except StateTakenError:
+                if handover is None or not handover.is_contested:
+                    return "another alarm service has written to the lake"
+                _log.info("the last owner has written to the lake during the handover; loading its state again")
+            else:
+                return "" if self._stopping.is_set() else "another alarm service has been chosen"
+
+    def _is_running_as_owner(self) -> bool:
+        return not self._stopping.is_set() and self._ownership.claim() is Role.OWNER
+
+    def _wait_for_last_commit(self, handover: Handover) -> None:
+        while self._is_running_as_owner():
+            with self._links.watch():
+                if handover.is_ready():
+                    return
+            self._write_standby_status("standby")
+            self._stopping.wait(_STANDBY_POLL_S)
+
+    def _run_service(self) -> None:
+        """Run one term. Raise StateTakenError if it is fenced."""
         with self._lock:
             self._outage.resume()  # The last owner may have used the same folder.
 
         # Nothing of an earlier term is used again, because another owner may have changed everything since.
-        service = AlarmService(self._rules_file, self._directory, self._lake, query_wait_s=_QUERY_WAIT_S)
+        service = AlarmService(
+            self._rules_file, self._directory, self._lake, query_wait_s=_QUERY_WAIT_S, takes_back=is_first_of_cluster()
+        )
         try:
-            return self._run_term(service)
+            self._run_term(service)
         finally:
             service.stop_threads()  # A service that is fenced or fails is not closed.
 
-    def _run_term(self, service: AlarmService) -> str:
+    def _run_term(self, service: AlarmService) -> None:
         self._fields = {}
         self._failed_s = None
-        while not self._stopping.is_set() and self._ownership.claim() is Role.OWNER:
+        while self._is_running_as_owner():
             try:
                 with self._links.watch():
                     self._run_pass(service)
             except StateTakenError:
-                return "another alarm service has written to the lake"
+                raise
             except RetryError as error:
                 self._report_lake_failure(error)
 
@@ -252,7 +289,6 @@ class _AlarmProcess:
             if self._stopping.is_set() and not isinstance(error, StateTakenError):
                 raise
             _log.info("the next owner continues from the last stored state: %s", error)
-        return "" if self._stopping.is_set() else "another alarm service has been chosen"
 
     def _run_pass(self, service: AlarmService) -> None:
         service.run_once()

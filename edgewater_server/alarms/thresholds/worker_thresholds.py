@@ -1,17 +1,68 @@
-"""List the thresholds for the worker, which writes a reading that crosses one without its usual delay."""
+"""List the thresholds for the worker, which writes a reading that crosses one without its usual delay.
+
+Limits: a worker gets the thresholds of its own host's settings. Until a host has pulled an edit, the readings that its
+worker stores reach the edited rule with the usual delay.
+"""
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
 
+from edgewater.status.periodic import PeriodicCheck
+from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.definition.controls import Control
+from lake.commits import Commits
 from lake.devices.reading_settings import list_setting_keys
-from lake.devices.registry import ALL_DEVICES, RegistryEntry
-from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_column
+from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, read_registry
+from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_column, write_thresholds
 
-__all__ = ["list_thresholds"]
+__all__ = ["StandbyThresholds", "list_thresholds", "share_thresholds"]
+
+_log = logging.getLogger("edgewater.alarms")
+
+_STANDBY_INTERVAL_S = 2.0
+
+
+class StandbyThresholds(PeriodicCheck):
+    """Shares the thresholds while the service stands by, because the owner reaches only its own host's workers."""
+
+    def __init__(
+        self, directory: Path, lake: Commits, get_rules: Callable[[], AlarmConfig], is_standby: Callable[[], bool]
+    ) -> None:
+        super().__init__("pass the thresholds to the workers", _STANDBY_INTERVAL_S, _log)
+        self._directory = directory
+        self._lake = lake
+        self._get_rules = get_rules
+        self._is_standby = is_standby
+        self._shared_inputs: object = None
+
+    def _check_once(self) -> None:
+        if not self._is_standby():
+            self._shared_inputs = None  # The owner's loop replaces the file.
+            return
+
+        rules = self._get_rules()
+        snapshot = self._lake.snapshot(held=False)
+        inputs = rules, get_registry_version(snapshot)
+        if inputs != self._shared_inputs:
+            registry = read_registry(snapshot)
+            if self._is_standby():  # The service may have taken over while the lake was read.
+                share_thresholds(self._directory, rules, registry)
+                self._shared_inputs = inputs
+
+
+def share_thresholds(directory: Path, rules: AlarmConfig, registry: Mapping[str, RegistryEntry]) -> None:
+    """Tell the workers of the stack in `directory` which values to write without delay."""
+    try:
+        write_thresholds(directory / "run", list_thresholds(rules.alarms.values(), registry, rules.controls.values()))
+    except FileNotFoundError:
+        _log.debug("%s has no run directory, and so no worker", directory)
+    except OSError as error:
+        _log.warning("alarms may be late: the workers cannot get the thresholds: %s", error)
 
 
 def list_thresholds(
