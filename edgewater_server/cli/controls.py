@@ -94,8 +94,9 @@ def _set_control(arguments: argparse.Namespace) -> int:
 
     subject = f"{view.control} on {view.device}"
     if request.verdict is None:
+        outlook = "may still apply" if request.value == "off" else "will refuse"
         raise StopError(
-            f"the alarm service did not answer within {requests.VERDICT_TIMEOUT_S:g} s, and will refuse this "
+            f"the alarm service did not answer within {requests.VERDICT_TIMEOUT_S:g} s, and {outlook} this "
             f"later; `edgewater status` shows whether it runs, and `edgewater controls` the state of {subject}"
         )
     if request.verdict != Verdict.ACCEPTED:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from datetime import datetime
 
 import msgspec
@@ -19,19 +20,28 @@ _CLOCK_SKEW_MAX_S = 2.0
 
 
 def judge_request(
-    request: ControlRequest, target: Target | None, now: datetime, now_s: float, *, is_void: bool
+    request: ControlRequest,
+    target: Target | None,
+    now: datetime,
+    now_s: float,
+    *,
+    is_void: bool,
+    waited_s: float = math.inf,
 ) -> ControlRequest:
-    """Return `request` with its verdict. `now_s` is the steady time, and `is_void` says that a pause has just begun."""
+    """Return `request` with its verdict. `now_s` is the steady time, and `is_void` says that a pause has just begun.
+
+    `waited_s` is the monotonic time since the last pass that did not see the request.
+    """
     if target is None:
         reason = "the device has no such control any more"
-    elif not (reason := _find_refusal(request, target, now, is_void=is_void)):
+    elif not (reason := _find_refusal(request, target, now, is_void=is_void, waited_s=waited_s)):
         _apply(request, target, now_s)
 
     verdict = Verdict.REFUSED if reason else Verdict.ACCEPTED
     return msgspec.structs.replace(request, verdict=verdict, reason=reason, judged_at=now)
 
 
-def _find_refusal(request: ControlRequest, target: Target, now: datetime, *, is_void: bool) -> str:
+def _find_refusal(request: ControlRequest, target: Target, now: datetime, *, is_void: bool, waited_s: float) -> str:
     try:
         if request.value != AUTO:
             target.control.parse_value(request.value)
@@ -41,12 +51,15 @@ def _find_refusal(request: ControlRequest, target: Target, now: datetime, *, is_
     age_s = (now - request.shown_at).total_seconds()
     if is_void:
         return f"the control was paused, because {target.record.pause}; choose again"
-    if age_s > AGE_MAX_S:
+
+    # The age compares the clocks of two hosts, and a wrong one must not keep a machine running.
+    is_off = request.value == OFF
+    if age_s > AGE_MAX_S and not (is_off and waited_s <= AGE_MAX_S):
         return f"the request is over {AGE_MAX_S:.0f} s old; try again"
+    if is_off:
+        return ""
     if age_s < -_CLOCK_SKEW_MAX_S:
         return "the request is from the future; try again, and check the clocks of the hosts"
-    if request.value == OFF:
-        return ""
     if target.demands.forces:
         return _explain_force(target)
     if request.revision != target.record.revision:

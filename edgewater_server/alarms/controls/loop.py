@@ -83,6 +83,8 @@ class ControlLoop:
         self._is_new_owner = False
         self._era = timeline.era
         self._requests_version: int | None = None
+        self._judged_s = -math.inf
+        """The monotonic time of the last pass whose verdicts are stored."""
         self._warnings: dict[TargetKey, tuple[float, str]] = {}
         """The warning about each actuator that was left as it is, and the monotonic time until which it is shown."""
 
@@ -130,6 +132,12 @@ class ControlLoop:
         self._warnings.pop(key, None)
         if warning:
             self._warnings[key] = self._clock.monotonic_s() + _WARNING_S, warning
+
+    def resend_safe_values(self) -> None:
+        """Have a `force` or off sent again where no report shows that it arrived. Other values might undo a button."""
+        for target in self._targets.active.values():
+            if target.control.mqtt and not target.control.confirm and target.wants_safe_value:
+                target.doubt(self._timeline.steady.timestamp())
 
     def update(self, snapshot: InternalSnapshot, document: IngestStatus | None, tracker: AlarmTracker) -> None:
         """Decide what each target wants, from the alarms, the results, the devices' reports and the requests."""
@@ -276,10 +284,12 @@ class ControlLoop:
             return
 
         self._requests_version = snapshot.versions.get(CONTROL_REQUESTS)
+        now = read_utc(self._clock)
+        waited_s = self._decided_s - self._judged_s
         for request in load_pending_requests(snapshot):
             key = request.control, request.device
             target = self._targets.active.get(key)
-            self._verdicts.append(judge_request(request, target, read_utc(self._clock), now_s, is_void=key in paused))
+            self._verdicts.append(judge_request(request, target, now, now_s, is_void=key in paused, waited_s=waited_s))
 
     def has_new_requests(self, snapshot: InternalSnapshot) -> bool:
         """Return True if `snapshot` may have a request that has not been judged."""
@@ -310,6 +320,7 @@ class ControlLoop:
 
     def send_due(self) -> None:
         """Start the attempts that are due. All changes must have been stored, which has fenced an earlier owner."""
+        self._judged_s = self._decided_s
         if self._is_new_owner:
             self._is_new_owner = False
             self._sender.hold()
