@@ -4,6 +4,7 @@ The CA is contacted soon after startup, and then once a day or every tenth of th
 shorter. It is also contacted at two thirds of the lifetime, when it issues a new certificate. Failures are retried with
 backoff. The CA is contacted sooner while the agent is disconnected, because the broker may have switched to a new CA or
 this certificate may have been revoked. A device that starts with an expired certificate asks within seconds.
+`request_contact()` brings a contact forward, at most once in REQUESTED_INTERVAL_S.
 
 An agent that runs only briefly calls `renew_if_due()` instead. It keeps the time of its last contact with the CA as the
 modification time of the file RENEWAL.
@@ -17,6 +18,7 @@ from __future__ import annotations
 import errno
 import functools
 import logging
+import math
 import os
 import random
 import threading
@@ -37,6 +39,7 @@ from .client import RENEW_AT, can_renew_after_expiry, describe_expired_certifica
 __all__ = ["CertificateRenewer", "create_renewer"]
 
 INTERVAL_S = 24 * 3600.0
+REQUESTED_INTERVAL_S = 600.0
 ALERT_AT = 5 / 6
 _BACKOFF_MIN_S = 30.0
 _JITTER_MAX_S = 60.0
@@ -78,6 +81,9 @@ class CertificateRenewer:
         self._is_unwritable = False
         self._renamed = ""
         self.last_error = ""
+        self._request_due_s = math.inf
+        """When the requested contact is due. It is apart from `_next_at_s`, which the end of each attempt replaces."""
+        self._requests_deferred_until_s = -math.inf
         # The jitter keeps devices from contacting the CA all at once, for example after a power failure.
         jitter_max_s = _EXPIRED_JITTER_MAX_S if self._has_expired() else _JITTER_MAX_S
         self._next_at_s = clock.monotonic_s() + generator.uniform(0, min(jitter_max_s, self._interval_s()))
@@ -91,6 +97,12 @@ class CertificateRenewer:
     def _max_delay_s(self) -> float:
         """Return the longest allowed delay before the next attempt."""
         return self._interval_s() if self._connected else min(_DISCONNECTED_INTERVAL_S, self._interval_s())
+
+    def request_contact(self) -> None:
+        """Have the CA contacted soon. A request that follows another too closely is deferred."""
+        if self._request_due_s == math.inf:
+            earliest_s = max(self._clock.monotonic_s(), self._requests_deferred_until_s)
+            self._request_due_s = earliest_s + self._random.uniform(0, _JITTER_MAX_S)
 
     def poll(self, connected: bool) -> bool:
         """Start a renewal if one is due, and return True if the certificate has changed since the last call.
@@ -107,7 +119,10 @@ class CertificateRenewer:
         if self._thread is not None and not self._thread.is_alive():
             self._thread = None
             self._schedule_next_attempt(self._attempt_error, now_s)
-        if self._thread is None and now_s >= self._next_at_s:
+        if self._thread is None and now_s >= min(self._next_at_s, self._request_due_s):
+            if self._request_due_s != math.inf:  # Any contact that starts after a request fulfills it.
+                self._request_due_s = math.inf
+                self._requests_deferred_until_s = now_s + REQUESTED_INTERVAL_S
             self._thread = threading.Thread(target=self._attempt_renewal, name="renewal", daemon=True)
             self._thread.start()
         return self._reload_if_changed(now_s)

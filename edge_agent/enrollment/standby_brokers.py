@@ -1,7 +1,7 @@
 """Keep the brokers of a cluster's further hosts, which an agent that has joined by a line uses as standbys.
 
-The CA names them in each response, so they are learned at enrollment, soon after each start, and then daily. They are
-kept in the identity folder, in files that earlier releases ignore.
+The CA names them in each response, so they are learned at enrollment, soon after each start or invitation of a bridge,
+and daily. They are kept in the identity folder, in files that earlier releases ignore.
 
 Limits: at most BROKERS_MAX standbys are kept.
 """
@@ -72,6 +72,11 @@ class StandbyBrokers:
             self._path = Path(settings.identity) / STANDBY_BROKERS
         self._version: FileVersion | None = None
         self.urls: tuple[str, ...] = ()
+
+    @property
+    def is_used(self) -> bool:
+        """Whether the agent would use standbys, even if it has none yet."""
+        return self._path is not None
 
     def poll(self) -> bool:
         """Read the file again if it has changed, and return True if `urls` has changed."""

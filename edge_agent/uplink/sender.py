@@ -133,6 +133,8 @@ class Sender:
         self.iterations = 0
         """Increases while the loop makes progress. The main thread reads it for the watchdog."""
         self.failure: BaseException | None = None
+        self.invited = threading.Event()
+        """Set by each invitation of a bridge. The main thread clears it."""
 
         self._problems = self.status.problems
         self.failover = BrokerFailover(reconnect, connect, self.deliver, self._problems, send_interval_s)
@@ -404,6 +406,7 @@ class Sender:
         self._problems.clear("answers")
         self.failover.on_bridge_message()
         if message.nonce == acknowledgements.INVITATION:
+            self.invited.set()
             self.health_reporter.on_new_bridge()
             self._send_hello(self.send_window.on_invitation(now_s))
             return

@@ -148,3 +148,50 @@ def test_single_run_that_cannot_reach_the_ca_leaves_the_contact_due(bench: Bench
     for _ in range(2):
         assert wake(bench, 60).last_error == ""
     assert len(bench.asked_s) == 2
+
+
+def test_requested_contact_comes_within_a_minute_and_only_once(bench: Bench) -> None:
+    bench.run(120, 5)
+    bench.asked_s.clear()
+    bench.upkeep.request_contact()
+    bench.run(60, 5)
+    assert len(bench.asked_s) == 1
+    bench.run(3600, 60)
+    assert len(bench.asked_s) == 1
+
+
+def test_requests_of_many_devices_are_spread_over_a_minute(bench: Bench) -> None:
+    delays_s = []
+    for seed in range(12):
+        bench.upkeep = CertificateRenewer(bench.directory, bench.clock, random.Random(seed), bench.renew)
+        bench.run(120, 60)
+        requested_s = bench.clock.monotonic_s()
+        bench.upkeep.request_contact()
+        bench.run(60, 5)
+        delays_s.append(bench.asked_s[-1] - requested_s)
+    assert 0 < min(delays_s) <= 20
+    assert 40 <= max(delays_s) <= 60
+
+
+def test_request_during_a_contact_is_deferred_by_ten_minutes_and_not_dropped(bench: Bench) -> None:
+    bench.run(120, 5)
+    bench.asked_s.clear()
+    bench.upkeep.request_contact()
+    while not bench.asked_s:
+        bench.run(5, 5)
+
+    bench.upkeep.request_contact()  # The renewer has not yet seen the end of that contact.
+    bench.run(3600, 5)
+    first_s, second_s = bench.asked_s
+    assert 600 <= second_s - first_s <= 660
+
+
+@pytest.mark.parametrize("answer", [None, StopError("revoked")], ids=["answered", "refused"])
+def test_constant_requests_add_one_contact_in_ten_minutes(bench: Bench, answer: EdgewaterError | None) -> None:
+    bench.answer = answer
+    bench.run(3 * DAY_S)  # A backoff has grown to hours by then.
+    bench.asked_s.clear()
+    for _ in range(360):
+        bench.upkeep.request_contact()
+        bench.run(10, 10)
+    assert 6 <= len(bench.asked_s) <= 7

@@ -8,11 +8,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from edge_agent.agent import Agent
 from edge_agent.enrollment.client import renew
 from edge_agent.enrollment.join import resolve_join_setting
+from edge_agent.enrollment.renewal import create_renewer
 from edge_agent.enrollment.standby_brokers import StandbyBrokers, store_joined_broker
 from edge_agent.settings import AgentSettings
+from edgewater.protocol.acknowledgements import INVITATION, encode, make_acknowledgement
+from edgewater.system.clock import ManualClock
 from edgewater.tls.enrollment_messages import CertificateGrant
+from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import JOINED, STANDBY_BROKERS
 from edgewater_server.ca.join_token import create_join_commands
 from tests.support.fakes.identities import route_enrollment_to_new_ca
@@ -77,3 +82,30 @@ def test_agent_that_an_earlier_release_installed_by_a_line_has_standbys(joined: 
 def test_damaged_and_repeated_addresses_are_left_out(joined: AgentSettings) -> None:
     Path(joined.identity, STANDBY_BROKERS).write_bytes(b"b:1\nb:port\xff\n10.0.0.5:8883\nb:1\n")
     assert read_urls(joined) == ("mqtts://b:1",)
+
+
+@pytest.mark.parametrize("own_mqtt", ["", "mqtts://10.0.0.6:8883"], ids=["joined", "own mqtt"])
+def test_invitation_makes_a_running_agent_learn_of_a_new_host(
+    joined: AgentSettings, brokers: list[str], own_mqtt: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = ManualClock(read_certificate_info(Path(joined.identity)).from_s * 1_000_000)
+    monkeypatch.setattr(
+        "edge_agent.agent.create_renewer", lambda folder, proxy, _: create_renewer(folder, proxy, clock)
+    )
+    agent = Agent(replace(joined, mqtt=own_mqtt or joined.mqtt), [])
+
+    def run_for_a_minute() -> str:
+        for seconds in (0, 60):
+            clock.advance(seconds)
+            agent._poll_certificate()
+            if agent._identity._thread is not None:
+                agent._identity._thread.join()
+        return (Path(joined.identity) / STANDBY_BROKERS).read_text()
+
+    run_for_a_minute()
+    brokers.append("c.example:8883")
+    assert "c.example" not in run_for_a_minute()
+
+    agent.sender._handle_bridge_message(encode(make_acknowledgement(INVITATION, (), 0)), 0.0)
+    assert ("c.example" in run_for_a_minute()) == (not own_mqtt)
+    agent.sender.spool.close()
