@@ -9,6 +9,7 @@
     log_writer            appends to the message log, with one `partition_reader` for each partition
     checkpoint_schedule   writes checkpoints of the deduplication state
     shard_assignment      decides which shards this bridge serves
+    links                 reports lost brokers and a hung loop, so that a partner takes over
     name_wait             keeps the bridge of `up` from fencing a namesake
     shard_mover           moves shards between partitions
 

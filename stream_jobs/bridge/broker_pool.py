@@ -48,6 +48,8 @@ class BrokerPool:
             sources = range(first, first + len(self._shard_ranges))
             self._brokers.append([connect(target, self._make_receiver(source), log) for source in sources])
             self._connections += self._brokers[-1]
+        self.links = [_name_link(target, broker) for target, broker in zip(targets, self._brokers, strict=True)]
+        """The name of each broker in the bridge's report of its links."""
         self._seen_connects = [0] * len(self._connections)
         self._first = 0
         self.source = 0
@@ -86,9 +88,7 @@ class BrokerPool:
     def measure_failures(self) -> dict[str, float]:
         """Return the failures for a `LinkWatchdog`."""
         failures: dict[str, float] = {}
-        for target, broker in zip(self._targets, self._brokers, strict=True):
-            # Bridges compare their links by name, and each reaches its own host's broker on loopback.
-            link = f"MQTT broker of host {target.host}" if target.host else f"MQTT broker {broker[0].name}"
+        for link, broker in zip(self.links, self._brokers, strict=True):
             for connection in broker:
                 if connection.failed_for_s is not None:
                     failures[link] = max(connection.failed_for_s, failures.get(link, 0.0))
@@ -187,6 +187,11 @@ class BrokerPool:
     def close(self) -> None:
         for connection in self._connections:
             connection.close()
+
+
+def _name_link(target: BrokerTarget, broker: list[PingingConnection]) -> str:
+    # Bridges compare their links by name, and each reaches its own host's broker on loopback.
+    return f"MQTT broker of host {target.host}" if target.host else f"MQTT broker {broker[0].name}"
 
 
 def _get_state(broker: list[PingingConnection]) -> str:

@@ -20,11 +20,11 @@ from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_SHARDS
 from edgewater.status.notices import Notice
 from stream_jobs.cluster.hosts import qualify_name
-from stream_jobs.failover import LinkWatchdog
 from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
 from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards
 
 from .assignors import Announcement, AssignmentDetails, assign_shards, assign_whole_partitions, decode_details
+from .links import BridgeLinks
 from .settings import BridgeSettings
 
 __all__ = ["ShardAssignment"]
@@ -73,9 +73,7 @@ class ShardAssignment:
         self.shards: frozenset[int] = frozenset()
         self._weight = settings.weight
         self._table: ShardTable | None = None
-        self.link_failures: dict[str, float] = {}
-        """The input of the `LinkWatchdog`. The bridge's loop replaces it, and the member's thread reads it."""
-        self._watchdog = LinkWatchdog(lambda: self.link_failures)
+        self.links = BridgeLinks()
         self._member: GroupMembership | None = None
         if settings.shards == GROUPED:
             self._member = _create_group_member(settings, self._announce, changed, self._needs_rejoin)
@@ -109,7 +107,7 @@ class ShardAssignment:
         assert self._member is not None
         assert table is not None
         generation, assignment = self._member.latest or (-1, b"")
-        links = self._watchdog.announce()
+        links = self.links.announce()
         return msgspec.json.encode(
             Announcement(self._weight, generation, assignment, table.number, table.partitions, links)
         )
@@ -117,7 +115,7 @@ class ShardAssignment:
     def _needs_rejoin(self) -> bool:
         # A bridge joins before it connects to its brokers. That alone must not cost each start a second rebalance.
         details = self._details
-        return self._watchdog.needs_rejoin(is_awaited=details is not None and details.has_broken_link)
+        return self.links.watchdog.needs_rejoin(is_awaited=details is not None and details.has_broken_link)
 
     def poll_changes(self) -> tuple[frozenset[int], frozenset[int]]:
         """Return the shards (gained, lost) since the last call. Raise StopError if another bridge has this name."""

@@ -25,6 +25,7 @@ class _FakeBrokerPool:
     unread = False
     may_have_more = False
     quiet_s = 0.0
+    links = ()
 
     def __init__(self, send: Callable[[tuple[str, bytes]], None]) -> None:
         self._send = send

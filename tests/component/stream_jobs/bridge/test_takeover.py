@@ -10,7 +10,12 @@ from edgewater.protocol.acknowledgements import INVITATION, decode_acknowledgeme
 from edgewater.protocol.shard_tables import encode_table, next_shard_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES, ack_topic
+from edgewater.system.clock import ManualClock
+from stream_jobs.bridge import catch_up, shard_assignment
+from stream_jobs.bridge.links import BridgeLinks
+from stream_jobs.bridge.partition_state import BridgePartitionState
 from stream_jobs.bridge.service import BridgeService
+from stream_jobs.failover import BROKEN_AFTER_S
 from stream_jobs.shard_sets import parse_shards
 from tests.support.fakes.bridge_harness import BridgeHarness
 
@@ -167,3 +172,32 @@ def test_takeover_during_an_outage_catches_up_when_the_log_is_back(takeover: Tak
     takeover.harness.clock.advance(1.0)
     takeover.harness.turn(1)
     assert takeover.is_device_invited()
+
+
+@pytest.mark.parametrize(
+    ("owner", "slow_step", "batches"),
+    [(BridgePartitionState, "apply_read", 3), (catch_up, "restore_partition", 60)],
+    ids=["reading records", "loading checkpoints"],
+)
+def test_slow_takeover_does_not_count_as_a_hung_loop(owner, slow_step, batches, monkeypatch) -> None:
+    clock = ManualClock(0)
+    monkeypatch.setattr(shard_assignment, "BridgeLinks", lambda: BridgeLinks(clock.monotonic_s))
+    takeover = Takeover()
+    takeover.send(batches)
+    takeover.assign(0, frozenset())
+    step, reports = getattr(owner, slow_step), []
+
+    def take_step_slowly(*arguments):
+        clock.advance(BROKEN_AFTER_S - 1)
+        reports.append(takeover.standby._assignment.links.announce())
+        return step(*arguments)
+
+    monkeypatch.setattr(owner, slow_step, take_step_slowly)
+    if slow_step == "restore_partition":  # The device has put only one partition far ahead.
+        for reader in takeover.standby._bridge_log._partitions:
+            takeover.standby._bridge_log._discard_state(reader)
+    takeover.assign(1, ALL)
+    takeover.harness.close()
+
+    assert len(reports) >= 2
+    assert not any(report.broken for report in reports)
