@@ -1,4 +1,4 @@
-# Edgewater with every service in a container of its own; see docs/operator/containers.md. In this folder:
+# Edgewater with every service in a container of its own; see docs/reference/containers.md. In this folder:
 #
 #   docker compose up --detach
 #   docker compose logs console            # the password for https://localhost:8088

@@ -1,4 +1,4 @@
-# See docs/operator/containers.md. Every value that ends in "Secret" is the name of a Secret that you create.
+# See docs/operator/cluster.md. Every value that ends in "Secret" is the name of a Secret that you create.
 
 image:
   repository: ""  # Required: where you pushed the target `server` of deploy/Dockerfile.

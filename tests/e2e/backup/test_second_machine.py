@@ -1,4 +1,4 @@
-"""Follow "A second machine beside `up`" in docs/operator/scale.md, with Kafka and SeaweedFS.
+"""Follow "A second machine beside `up`" in docs/reference/services.md, with Kafka and SeaweedFS.
 
 The second machine is a folder that has only the project's files.
 """
@@ -21,7 +21,7 @@ from tests.support.services.servers import Kafka
 
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
-PAGE = (ROOT / "docs" / "operator" / "scale.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "reference" / "services.md").read_text("utf-8")
 SECTION = PAGE.partition("## A second machine beside `up`")[2].partition("\n## ")[0]
 WORKER, JOB, ALARMS, STATUS, ENROLL, JOIN, BRIDGE = re.findall(r"^    edgewater (.*)$", SECTION, re.MULTILINE)
 WAIT_S = 120

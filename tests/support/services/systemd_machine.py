@@ -1,6 +1,6 @@
 """Boot real systemd in a container, and check the rows of a function that runs under it.
 
-The container uses the network of its `Podman`, which has only a loopback interface.
+By default, the container uses the network of its `Podman`, which has only a loopback interface.
 """
 
 from __future__ import annotations
@@ -54,9 +54,14 @@ class SystemdMachine(Container):
     """A Debian system without pip. In a `with` block, a failed assertion also shows the end of its journal."""
 
     def __init__(
-        self, podman: Podman, options: Sequence[str | Path] = (), disk: Path | None = None, packages: Sequence[str] = ()
+        self,
+        podman: Podman,
+        options: Sequence[str | Path] = (),
+        disk: Path | None = None,
+        packages: Sequence[str] = (),
+        network: str = "host",
     ) -> None:
-        options = ["--systemd", "always", "--cap-add", "SYS_ADMIN", "--network", "host", *options]
+        options = ["--systemd", "always", "--cap-add", "SYS_ADMIN", "--network", network, *options]
         if disk:
             options.append("--rootfs")
         super().__init__(podman, podman.start(str(disk or systemd_image(*packages)), "/sbin/init", options=options).id)
