@@ -34,6 +34,7 @@ from edgewater_server.status.reader import get_lake_location
 from edgewater_server.status.topic_source import is_directory_of_up
 from lake.commits import Commits, open_commits
 from lake.stores.location import has_lake
+from stream_jobs.cluster.lake_generation import settle_generation
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.kafka_connection import KafkaConnection
@@ -78,6 +79,7 @@ def run_alarms(file: Path, directory: Path, run_dir: Path | None, name: str, log
     status = StatusFile(run_dir, name)
     if location := _wait_for_lake(directory, log, status, stopping):
         with open_commits(location, polls=True) as lake:
+            settle_generation(lake)  # A first host that has been replaced must not apply for the alarms.
             links = AlarmLinks(LakeProbe(lake.storage))
             preference = FirstHostPreference(directory)
             ownership: Ownership = FileOwnership(directory)

@@ -4,7 +4,8 @@ The directory itself is never replaced, because it may be a mount point, a symbo
 files are written to a folder inside it (`RESTORING`) and then moved up. While that folder exists, `up` and `backup`
 refuse the directory, and another restore removes what the interrupted one has left.
 
-The tables of a cluster's backup are left out if its bucket still has the lake (`surviving_lake.py`).
+The tables of a cluster's backup are left out if its bucket still has the lake, unless the settings no longer name
+that bucket (`surviving_lake.py`).
 """
 
 from __future__ import annotations
@@ -31,13 +32,15 @@ from edgewater_server.site.manifest import FileEntry, Manifest, read_manifest, v
 from edgewater_server.stack.last_run import LastRun
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
+from lake.stores.object_store_url import is_url
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
 from lake.transaction_log.identity import open_storage
 from lake.user_transactions.commit import publish_all
+from stream_jobs.cluster.generation import REPLACED_FILE, claim_generation
 
 from .folder import IGNORE_EVERYTHING, is_backup
-from .surviving_lake import drop_stored_messages, find_surviving_lake
+from .surviving_lake import drop_stored_messages, find_surviving_lake, has_left_bucket
 
 __all__ = ["CONTROLLER_FOLDER", "Restored", "restore", "upload_lake"]
 
@@ -54,6 +57,8 @@ class Restored:
 
     manifest: Manifest
     surviving_lake: str
+    has_left_bucket: bool
+    """Whether the tables are in the directory because its settings no longer name the backup's bucket."""
 
 
 def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None]) -> Restored:
@@ -63,7 +68,9 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
         StopError: the backup is damaged, a target is not empty, or writing fails. The targets are left as they were.
     """
     _check_directory(backup, directory)
-    surviving_lake = find_surviving_lake(backup, read_manifest(backup), lake)
+    manifest = read_manifest(backup)
+    has_left = not lake and has_left_bucket(manifest, directory)
+    surviving_lake = "" if has_left else find_surviving_lake(backup, manifest, lake)
     storage = open_storage(lake) if lake and not surviving_lake else None
     if storage is not None:
         _check_storage(storage, lake)
@@ -79,6 +86,9 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
             # This precedes the move, so that no controller can start from the copy without knowing that it is one.
             if (staging / CONTROLLER_FOLDER).is_dir():
                 mark_restored(staging / CONTROLLER_FOLDER)
+            (staging / REPLACED_FILE).unlink(missing_ok=True)
+            if is_url(manifest.lake) or surviving_lake:
+                claim_generation(staging)
             if storage is not None:
                 upload_lake(backup, manifest.files, storage)
             if lake or surviving_lake:
@@ -91,7 +101,7 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
     except OSError as error:
         raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
     ignore_data_in_git(directory)
-    return Restored(manifest, surviving_lake)
+    return Restored(manifest, surviving_lake, has_left)
 
 
 def _record_gap(lake: str, manifest: Manifest) -> None:

@@ -13,9 +13,12 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol.dedup import PartitionDedup
+from edgewater.settings.project import find_settings_file
+from edgewater.settings.toml_file import TomlFile
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.text.plurals import count_of
 from edgewater_server.mqtt_broker.journal import encode_state, read_journal
+from edgewater_server.site.configuration import StackConfig
 from edgewater_server.site.manifest import Manifest
 from lake.commits import Commits, open_commits
 from lake.stores.object_store_url import is_url
@@ -26,7 +29,7 @@ from stream_jobs.cluster.lake_digests import DIGESTS_POSITION
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
-__all__ = ["drop_stored_messages", "find_surviving_lake"]
+__all__ = ["drop_stored_messages", "find_surviving_lake", "has_left_bucket"]
 
 _PROBE_RETRY_S = 3.0
 _FIRST_HOST_PRODUCER = re.compile(r"mapping\.[^.]+\.\d+")
@@ -48,7 +51,9 @@ def find_surviving_lake(backup: Path, manifest: Manifest, target: str) -> str:
         if read_identity(storage) is None and not has_transactions(storage):
             return ""
         with open_commits(location) as commits:
-            lake_id, transaction = commits.lake_id, commits.progress().transaction
+            lake_id = commits.lake_id
+            # A backup has the number of the last record, which follows that of the last commit.
+            last_record = commits.coordinator.read_state(lambda log_state: log_state.number)
     except EdgewaterError as error:
         raise StopError(
             f"nothing was restored, because it is unknown whether {location} still has the cluster's lake: {error}. "
@@ -57,9 +62,28 @@ def find_surviving_lake(backup: Path, manifest: Manifest, target: str) -> str:
 
     if lake_id != manifest.lake_id:
         raise StopError(f"there is already a lake at {location}, and it is not that of the backup; {advice}")
-    if transaction < manifest.transaction:
+    if last_record < manifest.transaction:
         raise StopError(f"there is already a lake at {location}, and it is older than the backup; {advice}")
     return location
+
+
+def has_left_bucket(manifest: Manifest, directory: Path) -> bool:
+    """Return True if `directory` has a settings file, and neither that nor the environment names the backup's bucket.
+
+    Without usable settings, the project may only be missing on this machine so far.
+    """
+    file = find_settings_file(None, directory)
+    if file is None or not is_url(manifest.lake):
+        return False
+    try:
+        # The environment overrides the file, so the first value can hide the second.
+        lakes = [
+            StackConfig(file).get_value("worker", "lake"),
+            TomlFile.read(file).tables.get("worker", {}).get("lake"),
+        ]
+    except EdgewaterError:
+        return False
+    return all(str(lake).rstrip("/") != manifest.lake.rstrip("/") for lake in lakes)
 
 
 def _has_grown_since(manifest: Manifest, location: str) -> bool:

@@ -175,11 +175,11 @@ def _restore(arguments: argparse.Namespace) -> int:
     _reject_folder_of_backups(arguments.backup)
     restored = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
     manifest = restored.manifest
-    is_cluster = read_cluster(arguments.dir) is not None
+    cluster = read_cluster(arguments.dir)
+    is_cluster = cluster is not None
     # Hosts may have joined such a stack after its backup.
-    may_have_hosts = (
-        is_cluster or bool(restored.surviving_lake) or (is_url(manifest.lake) and "log" not in manifest.folders)
-    )
+    may_have_grown = is_url(manifest.lake) and "log" not in manifest.folders and not restored.has_left_bucket
+    may_have_hosts = is_cluster or bool(restored.surviving_lake) or may_have_grown
 
     if restored.surviving_lake:
         print(
@@ -197,6 +197,17 @@ def _restore(arguments: argparse.Namespace) -> int:
         )
         if arguments.lake:
             print(f'the tables are at {arguments.lake}: name it in the settings, [worker] lake = "{arguments.lake}"')
+        elif restored.has_left_bucket:
+            print(
+                f"the tables are now in {arguments.dir / 'lake'}, because the settings do not name {manifest.lake}; to "
+                f"go on with that lake instead, name it in [worker] lake, delete {arguments.dir}, and restore again"
+            )
+            if cluster is not None:
+                commands = " and ".join(f"`edgewater ca revoke host:{host.name}`" for host in cluster.others)
+                print(
+                    f"to run alone, retire the other hosts with {commands}; to move the cluster to another bucket, "
+                    "stop them, and run `edgewater migrate` before `up`"
+                )
         elif is_cluster:
             print(
                 f"the tables are now in {arguments.dir / 'lake'}, but a cluster needs them in its bucket: stop the "

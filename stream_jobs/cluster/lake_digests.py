@@ -10,6 +10,7 @@ Limits: a further host makes one request every FETCH_INTERVAL_S. The first host 
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from collections.abc import Mapping
@@ -33,18 +34,19 @@ from .digests import (
     read_digests,
     write_digests,
 )
+from .generation import ReplacedError, get_first_host_directory, is_replaced
 from .hosts import DIRECTORY_VARIABLE, get_host_name, is_in_cluster
+from .lake_generation import DIGESTS_POSITION, guard_generation, settle_generation
 
-__all__ = ["DIGESTS_POSITION", "ProjectWatch", "guard_job", "store_own_digests"]
+__all__ = ["DIGESTS_POSITION", "ProjectWatch", "StoredDigests", "guard_job", "store_own_digests"]
 
 _log = logging.getLogger("edgewater.worker")
 
-DIGESTS_POSITION = "edgewater_project/digests"
 FETCH_INTERVAL_S = 5.0
 _STORE_INTERVAL_S = 1.0
 
 
-class _StoredDigests:
+class StoredDigests:
     """Reads the digests from a state of the lake. Large ones are a file, which is read once."""
 
     def __init__(self, lake: Commits) -> None:
@@ -67,26 +69,30 @@ def _read_digests_to_store() -> ProjectDigests | None:
 
 
 def store_own_digests(lake: Commits) -> None:
-    """On the first host of a cluster, store its digests unless the lake has them. Raise RetryError on failure."""
+    """On the first host of a cluster, store its digests unless the lake has them.
+
+    Raise RetryError on failure, and ReplacedError if another host has become the first.
+    """
     while _read_digests_to_store() is not None:
         lake.catch_up()
+        settle_generation(lake)
         store = ProgressStore(lake.storage, lake.list_positions())
         # The file is read after the position, so that older digests cannot replace those of another process.
         own = _read_digests_to_store()
         if own is None or own == decode_digests(store.read_state(DIGESTS_POSITION)):
             return
         try:
-            lake.write({}, [store.update_state(DIGESTS_POSITION, 0, own.encode())])
+            guard_generation(lake).write({}, [store.update_state(DIGESTS_POSITION, 0, own.encode())])
         except FencedError:
             continue
         return
 
 
 def guard_job(lake: Commits, digest: str) -> Commits:
-    """Return a handle that writes only while the first host runs the job with `digest`. For "", return `lake`."""
+    """Return a handle that writes only while the first host runs the job with `digest`, which is "" on that host."""
     if not digest:
-        return lake
-    stored = _StoredDigests(lake)
+        return guard_generation(lake)
+    stored = StoredDigests(lake)
 
     def find_objection(log_state: LogState) -> str:
         first = stored.read(log_state.chains)
@@ -102,7 +108,7 @@ class ProjectWatch(PeriodicCheck):
 
     def __init__(self, lake: Commits) -> None:
         self._lake = lake
-        self._stored = _StoredDigests(lake)
+        self._stored = StoredDigests(lake)
         self._is_further = is_further_host()
         self._written: ProjectDigests | None = None
         interval_s = FETCH_INTERVAL_S if self._is_further else _STORE_INTERVAL_S
@@ -120,8 +126,13 @@ class ProjectWatch(PeriodicCheck):
             if first is not None and first != self._written:
                 write_digests(get_digests_folder() / FIRST_FILE, first)
                 self._written = first
-        elif (own := _read_digests_to_store()) is not None and own != self._stored.read(self._lake.list_positions()):
-            store_own_digests(self._lake)
+            return
+
+        with contextlib.suppress(ReplacedError):  # `up` finds the mark, and stops with this error.
+            settle_generation(self._lake)
+            own = _read_digests_to_store()
+            if own is not None and own != self._stored.read(self._lake.list_positions()):
+                store_own_digests(self._lake)
 
     def find_difference(self) -> ProjectDifference | None:
         """Return the entry for the status. This does not wait for the lake."""
@@ -131,7 +142,8 @@ class ProjectWatch(PeriodicCheck):
     def has_first_retention(self) -> bool:
         """Return True if this host may record ages and delete old rows or records."""
         if not self._is_further:
-            return True
+            directory = get_first_host_directory()
+            return directory is None or not is_replaced(directory)
 
         own = read_digests(get_digests_folder() / OWN_FILE)
         first = self._stored.read(self._lake.list_positions())

@@ -141,7 +141,9 @@ def _open_lake(settings: WorkerSettings) -> Commits:
     from lake.commits import open_commits
     from stream_jobs.cluster.lake_digests import guard_job
 
-    return guard_job(open_commits(settings.lake, create=may_create_lake(), polls=True), get_job_digest())
+    lake = open_commits(settings.lake, create=may_create_lake(), polls=True)
+    digest = get_job_digest()
+    return guard_job(lake, digest) if settings.job or digest else lake  # Any host's default worker may store rows.
 
 
 def _register(lake: Commits, settings: WorkerSettings, job: Job, *, keeps_running: bool = True) -> str:

@@ -27,6 +27,7 @@ __all__ = [
     "check_original_stopped",
     "check_shared_lake",
     "check_unused_folder",
+    "find_running_original",
     "list_foreign_settings",
     "list_missing_access",
     "list_unshared_parts",
@@ -123,13 +124,18 @@ def check_unused_folder(directory: Path) -> None:
 
 
 def check_original_stopped(cluster: Cluster) -> None:
-    """Raise StopError if a broker of the cluster answers at this host's address. Call it before this host's starts."""
-    address = next((host.broker for host in cluster.hosts if host.name == cluster.own_name), "")
-    if address and _is_broker_running(address, cluster.get_identity("bridge")):
+    """Raise StopError if the folder of a further host is the copy of one that runs."""
+    if address := find_running_original(cluster):
         raise StopError(
             f"host {cluster.own_name} already runs at {address}, so {cluster.directory} is a copy of its folder; to "
             "add a host, move the copy away, and join with a line from `edgewater enroll host:NAME`"
         )
+
+
+def find_running_original(cluster: Cluster) -> str:
+    """Return this host's address if a broker of the cluster answers there, or "". Call it before this host's starts."""
+    address = next((host.broker for host in cluster.hosts if host.name == cluster.own_name), "")
+    return address if address and _is_broker_running(address, cluster.get_identity("bridge")) else ""
 
 
 def _is_broker_running(address: str, identity: Path) -> bool:

@@ -32,6 +32,7 @@ from stream_jobs.cluster.hosts import read_cluster
 from stream_jobs.worker.stack_start import EXISTING_LAKE_VARIABLE
 
 from .checks import list_unshared_parts
+from .replacement import check_generation, check_still_first
 from .role import BrokerPorts, RoleLines
 
 __all__ = ["FirstHost"]
@@ -69,6 +70,7 @@ class FirstHost:
     def prepare(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
         options = self._options
         stack = self._stack
+        check_still_first(stack)
         has_ca = not is_loopback(self.host) and not self._mqtt.identity
         self._check_cluster(has_ca=has_ca)
         if not is_loopback(self.http_host):
@@ -118,6 +120,9 @@ class FirstHost:
         # A server that restarts must accept its sensors' messages even so. Its worker is refused, and says why.
         if stack.configuration.external_log and not (exists and self._plan.tolerates_failures):
             check_other_workers(stack)
+
+    def check_generation(self) -> None:
+        check_generation(self._stack, self._output.log_event)
 
     def start_console(self, saved_ports: Mapping[str, int]) -> None:
         self._console_port = console_service.start_console(
@@ -173,6 +178,7 @@ class FirstHost:
 
     def poll(self) -> None:
         """Keep the broker's certificate valid for this machine's addresses. A damaged CA must not end `up`."""
+        check_still_first(self._stack)
         try:
             if self._remote_access is not None and self._remote_access.poll_address_change():
                 self._output.log_event(

@@ -164,6 +164,9 @@ class FurtherHost:
         if not self._plan.tolerates_failures:
             check_other_workers(self._stack)
 
+    def check_generation(self) -> None:
+        """Do nothing, because a further host is replaced by retiring it."""
+
     def start_console(self, saved_ports: Mapping[str, int]) -> None:
         """Do nothing, because the console's users are a file on the first host."""
 

@@ -45,6 +45,9 @@ class HostRole(Protocol):
     def check_lake(self) -> None:
         """Raise StopError if the lake cannot be used, or if a start would leave rows behind or divide them."""
 
+    def check_generation(self) -> None:
+        """Replace the old first host after a restore, or raise StopError if this one has been replaced."""
+
     def start_console(self, saved_ports: Mapping[str, int]) -> None: ...
 
     def list_broker_options(self) -> Sequence[str]: ...

@@ -13,6 +13,7 @@ from edgewater.text.plurals import count_of
 from edgewater_server.stack.boot_plan import INGESTION
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.stack import Stack
+from stream_jobs.cluster.generation import is_replaced
 from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
@@ -88,7 +89,7 @@ class ClusterWatch:
         """Store what this host has acknowledged. Unlike a single server, it may never start again."""
         supervisor = self._stack.supervisor
         has_journals = bool(list_journals(self._stack.directory / JOURNAL_FOLDER))
-        if not (self.host_name and has_journals and "mapping" in supervisor.services):
+        if not (self._owes_journals() and has_journals and "mapping" in supervisor.services):
             return
 
         try:
@@ -103,7 +104,7 @@ class ClusterWatch:
     def report_journals(self) -> None:
         """Say what the journals of a stopped host still have."""
         try:
-            remaining = self._count_journaled() if self.host_name else {}
+            remaining = self._count_journaled() if self._owes_journals() else {}
         except StopError as error:
             self._report(f"{WARNING} the journals may still have messages: {error}")
             return
@@ -113,6 +114,10 @@ class ClusterWatch:
                 f"{WARNING} the journal of mapping {mapping} still has {count_of(count, 'message')} that no other host "
                 "can store; start this host again as a member of the cluster, when it can reach Kafka"
             )
+
+    def _owes_journals(self) -> bool:
+        """Return False on a replaced first host too, whose successor may have the same messages from the backup."""
+        return bool(self.host_name) and not is_replaced(self._stack.directory)
 
     def _disconnect_devices(self) -> None:
         """Restart the broker so that only this machine's programs reach it. Otherwise the journals would fill again."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import secrets
 import socket
 from contextlib import closing
@@ -21,8 +22,12 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.mqtt_broker.journal import Journal, JournalState, read_journal
 from edgewater_server.mqtt_broker.wire.incoming import Message
+from edgewater_server.site.configuration import StackConfig
 from edgewater_server.site.manifest import MANIFEST, read_manifest, write_manifest
+from edgewater_server.stack.hosts import checks
+from edgewater_server.stack.hosts.replacement import check_generation
 from edgewater_server.stack.last_run import LastRun
+from edgewater_server.stack.stack import Stack
 from lake.commits import open_commits
 from lake.snapshots.progress import ProgressStore
 from lake.stores import object_store
@@ -181,3 +186,63 @@ def test_backup_of_one_machine_restores_its_tables_unless_hosts_have_joined_sinc
         commits.write({}, [store.update_state(DIGESTS_POSITION, 0, b"digests")])
     assert "- joined hosts" in run("restore", backup, "--dir", "grown").out
     assert not Path("grown/lake").exists()
+
+
+def test_newest_backup_of_a_stopped_cluster_is_restored_beside_its_lake(run: Command, lake: str) -> None:
+    run("restore", back_up(run), "--dir", "new")
+
+    assert LastRun(Path("new")).lake == lake
+    assert not Path("new/lake").exists()
+
+
+@pytest.mark.parametrize("named_in", ["nowhere", "file", "environment", "unreadable file"])
+def test_tables_are_restored_beside_a_surviving_lake_only_if_the_project_has_left_it(
+    run: Command, lake: str, monkeypatch: pytest.MonkeyPatch, named_in: str
+) -> None:
+    backup = back_up(run)
+    DATA.rename("old-data")
+    sections = {"file": f"[worker]\nlake = '{lake}/'\n", "unreadable file": "[worker]\nlake = 7\n"}
+    Path("edgewater.toml").write_text(f"[project]\n{sections.get(named_in, '')}")
+    if named_in == "environment":
+        monkeypatch.setenv("EDGEWATER_WORKER__LAKE", lake)
+
+    output = run("restore", backup).out
+
+    if named_in == "nowhere":
+        assert landed_rows(DATA / "lake") == 1
+        assert "to run alone, retire the other hosts with `edgewater ca revoke host:b`" in output
+    else:
+        assert not (DATA / "lake").exists()
+
+
+def test_only_the_start_of_a_restored_folder_stops_the_old_first_host(
+    run: Command, lake: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = Path("plant.toml")
+    settings.write_text(f"[kafka_client]\nbootstrap_servers = '127.0.0.1:1'\n[worker]\nlake = '{lake}'\n")
+    warnings: list[str] = []
+
+    def start(directory: Path, *, is_other_running: bool = False) -> None:
+        monkeypatch.setattr(checks, "_is_broker_running", lambda *_: is_other_running)
+        check_generation(Stack(directory, configuration=StackConfig(settings)), warnings.append)
+
+    run("restore", back_up(run), "--dir", "new")
+    with pytest.raises(StopError, match=r"the first host still runs at a\.example:8883"):
+        start(Path("new"), is_other_running=True)
+    start(DATA)
+
+    start(Path("new"))
+    with pytest.raises(StopError, match="has been replaced") as refusal:
+        start(DATA)
+
+    Path(re.findall(r"delete (\S+),", str(refusal.value))[0]).unlink()
+    start(DATA)
+    with pytest.raises(StopError, match="has been replaced"):
+        start(Path("new"))
+    assert warnings == []
+
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{closed_port.getsockname()[1]}")
+        start(DATA)
+    assert "is checked later" in warnings[0]

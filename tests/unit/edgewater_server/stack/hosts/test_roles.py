@@ -29,6 +29,7 @@ from edgewater_server.stack.hosts import checks, first_host, further_host, watch
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
+from stream_jobs.cluster.generation import mark_replaced
 from stream_jobs.worker.stack_start import EXISTING_LAKE_VARIABLE
 from tests.support.wait import DEADLINE_S
 
@@ -223,6 +224,29 @@ def test_retired_host_stops_and_says_what_its_journal_still_has(
     with pytest.raises(StopError, match="host b has been retired"):
         up.run()
     assert "the journal of mapping house still has 2 messages" in out.getvalue()
+
+
+def test_replaced_first_host_stops_with_its_journals_and_starts_no_service_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", Mock())
+    monkeypatch.setattr(first_host, "check_other_workers", Mock())
+    FILE.write_text(f"{KAFKA}{BUCKET}{MAPPING}")
+    with start() as host:
+        write_hosts("b")
+        host.up._poll_cluster()
+        (DATA / "mqtt-journal").mkdir()
+        (DATA / "mqtt-journal" / "house.journal").touch()
+        mark_replaced(DATA)
+        host.spawned.clear()
+        with pytest.raises(StopError, match="has been replaced"):
+            host.up._poll_cluster()
+        assert host.spawned == []  # Emptying the journals would begin with a restart of the broker.
+
+    up = UpCommand(UpOptions(directory=DATA, config=FILE), io.StringIO(), plan=BootPlan(tolerates_failures=True))
+    up._stack.supervisor._spawn = Mock(side_effect=AssertionError)
+    with pytest.raises(StopError, match="has been replaced"):
+        up.run()
 
 
 def test_copy_of_a_host_is_refused_only_while_a_broker_of_the_cluster_answers(tmp_path: Path) -> None:
