@@ -18,8 +18,8 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from edge_agent.attempt_counter import AttemptCounter
 from edge_agent.install import launch
+from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 

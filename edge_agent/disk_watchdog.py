@@ -14,8 +14,8 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from edge_agent.attempt_counter import AttemptCounter
 from edge_agent.stand_in import StandIn
+from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.units import format_duration
 
 __all__ = ["DiskWatchdog"]

@@ -181,6 +181,10 @@ class DestinationBook:
         """Return the destinations that the settings now have for a receiver."""
         return self._current.get(receiver, [])
 
+    def list_lamp_receivers(self) -> list[str]:
+        """Return the names of the known receivers that send on and off commands."""
+        return sorted({key.receiver for key, entry in self._entries.items() if entry.settings.over})
+
     def is_current(self, destination: Destination) -> bool:
         """Return True if the settings have this destination."""
         return destination in self.list_current(destination.receiver)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.receivers.payloads import format_topic
+from edgewater_server.alarms.receivers.payloads import locate_topic
 from edgewater_server.alarms.tracker import AlarmTracker
 
 from .notification import Notification
@@ -23,7 +23,7 @@ class LitLamps:
 
     def is_lit(self, receiver: Receiver, message: Notification) -> bool:
         """Return True if an alarm keeps the topic of `message` switched on."""
-        return _get_topic(receiver, message.fields) in self._topics
+        return locate_topic(receiver, message.fields) in self._topics
 
     def is_over(self, message: Notification) -> bool:
         """Return True if the alarm of `message` has ended. An earlier release may have dropped that end already."""
@@ -31,17 +31,13 @@ class LitLamps:
 
     @cached_property
     def _numbers(self) -> set[str]:
-        numbers = {str(entry.alarm) for entry in self._tracker.open.values()}
+        numbers = {str(entry.alarm) for entry in self._tracker.list_open()}
         return numbers | {message.number for message in self._outbox.list_held()}
 
     @cached_property
     def _topics(self) -> set[tuple[str, str]]:
         book = self._outbox.book
-        routes = [*self._outbox.list_routes(self._tracker.open.values())]
+        routes = [*self._outbox.list_routes(self._tracker.list_open())]
         for message in self._outbox.list_held():
             routes += [(book[target], message.fields) for target in book.resolve(message.destination)]
-        return {_get_topic(receiver, fields) for receiver, fields in routes if receiver.over}
-
-
-def _get_topic(receiver: Receiver, fields: dict[str, str]) -> tuple[str, str]:
-    return receiver.server, format_topic(receiver.places[0], fields)
+        return {locate_topic(receiver, fields) for receiver, fields in routes if receiver.over}

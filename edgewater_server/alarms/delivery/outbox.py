@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta, tzinfo
 from typing import Any
@@ -22,14 +22,16 @@ import msgspec
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
+from edgewater_server.alarms.receivers.payloads import locate_topic
 from edgewater_server.alarms.redaction import SOMEBODY
-from edgewater_server.alarms.table import ALARMS, MESSAGES, MOVED, TIME, merged_column
+from edgewater_server.alarms.table import MESSAGES, MOVED, TIME, merged_column
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .destinations import Destination, DestinationBook
 from .notification import COUNTED, FIELDS, SENT, Notification
+from .stored_messages import decode_message, get_destination, get_position, query_last_ends, query_relevant_messages
 from .wording import build_fields, qualify_end, redact_record, summarize_record
 
 __all__ = ["NotificationOutbox"]
@@ -48,8 +50,6 @@ _SCHEMA = pa.schema(
         merged_column("unconfirmed_at", TIME, "max"),
     ]
 )
-_WAITING = "(sent_at IS NULL OR answer = '')"
-"""A message that was moved away and back has `sent_at`, because a merged column cannot become null again."""
 _REGISTRY_FIELDS = ("name", "unit")
 """The fields that an edit of the registry would change. They keep their first value, as they may be in an address."""
 
@@ -79,13 +79,22 @@ class _AlarmRoutes:
 
 
 class NotificationOutbox:
-    """The undelivered messages of one lake. `waiting` holds them by destination and then by id."""
+    """The undelivered messages of one lake. `waiting` holds them by destination and then by id.
+
+    The stored messages of `hidden_rules` are neither sent nor changed.
+    """
 
     def __init__(
-        self, snapshot: InternalSnapshot, book: DestinationBook, receivers: Mapping[str, Receiver], timeline: Timeline
+        self,
+        snapshot: InternalSnapshot,
+        book: DestinationBook,
+        receivers: Mapping[str, Receiver],
+        timeline: Timeline,
+        hidden_rules: Collection[str] = (),
     ) -> None:
         self.book = book
         self.timeline = timeline
+        self._hidden_rules = hidden_rules
         self.waiting = defaultdict[Destination, dict[str, Notification]](dict)
         self._alarms: dict[str, _AlarmRoutes] = {}
         self._closed_numbers: set[str] = set()
@@ -93,19 +102,18 @@ class NotificationOutbox:
         self._sent_starts: list[Notification] = []
         book.set_receivers(receivers)
 
-        rows = sorted(_query_relevant_messages(snapshot), key=_get_position)
-        self._last_position = max(map(_get_position, rows), default=0)
+        rows = sorted(query_relevant_messages(snapshot), key=get_position)
+        self._last_position = max(map(get_position, rows), default=0)
         for row in rows:
             self._load_message(row)
-        book.forget_removed({_get_destination(row) for row in rows})
+        book.forget_removed({get_destination(row) for row in rows})
 
     def _load_message(self, row: dict[str, Any]) -> None:
-        fields = {name: row.get(name) or "" for name in FIELDS}
-        message = Notification(
-            row["message"], _get_destination(row), row["made_at"], fields, position=_get_position(row)
-        )
+        message = decode_message(row)
         message.silent_devices = json.loads(row.get("silent_devices") or "{}")
-        if row["is_waiting"]:
+        if message.fields["alarm"] in self._hidden_rules:
+            self._update_routes(message, "")  # These tell which lamps its alarm keeps lit.
+        elif row["is_waiting"]:
             message.is_late = bool(row.get("late"))
             message.failure = row.get("failure") or ""
             message.failed_at = row.get("failed_at")
@@ -115,7 +123,7 @@ class NotificationOutbox:
             self._update_routes(message, "")
         else:
             self._update_routes(message, row["answer"])
-            if row["is_open"] and row["answer"] == SENT.answer and fields["event"] == "raised":
+            if message.number and row["answer"] == SENT.answer and message.fields["event"] == "raised":
                 self._sent_starts.append(message)
 
         if row["is_open"]:
@@ -124,11 +132,34 @@ class NotificationOutbox:
 
     def repeat_commands(self) -> None:
         """Queue the `text` of the alarms that were open at loading again, since a crash loses retained messages."""
+        held = {(message.number, message.destination.receiver) for message in self.list_held()}
         for message in self._sent_starts:
-            for target in self.book.resolve(message.destination):
-                has_end = self._alarms[message.number].routes[target].has_end
-                if self.book[target].over and self.book.is_current(target) and not has_end:
+            alarm = self._alarms[message.number]
+            for target in self._list_lamps(message):
+                is_open = alarm.is_open and not alarm.routes[target].has_end
+                if is_open or (message.number, target.receiver) in held:
                     self._store(replace(message, destination=target), answer="")
+
+    def repeat_ends(self, snapshot: InternalSnapshot) -> None:
+        """Queue `over` again for each lamp that has had one and gets no other command. Call `repeat_commands()` first.
+
+        Another host may have sent it to its own broker, while this host's broker still retains the `text`.
+        """
+        topics: set[tuple[str, str]] = set()
+        for messages in self.waiting.values():
+            for message in messages.values():
+                topics |= {locate_topic(self.book[lamp], message.fields) for lamp in self._list_lamps(message)}
+
+        for row in query_last_ends(snapshot, self.book.list_lamp_receivers()):
+            message = decode_message(row)
+            for target in self._list_lamps(message):
+                if (topic := locate_topic(self.book[target], message.fields)) not in topics:
+                    topics.add(topic)
+                    self._store(replace(message, destination=target), answer="")
+
+    def _list_lamps(self, message: Notification) -> list[Destination]:
+        targets = self.book.resolve(message.destination)
+        return [target for target in targets if self.book[target].over and self.book.is_current(target)]
 
     def _update_routes(self, message: Notification, answer: str) -> None:
         """Note that an alarm's message was queued (`answer` is empty) or is finished."""
@@ -404,25 +435,3 @@ class NotificationOutbox:
             del self._alarms[number]
         self._closed_numbers &= waiting_numbers
         return {MESSAGES: pa.Table.from_pylist(rows, _SCHEMA)}
-
-
-def _query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
-    """Return the waiting messages, and all messages of the alarms that are open or have one waiting."""
-    if MESSAGES not in snapshot.tables:
-        return []
-
-    condition, is_open = "is_waiting", "false"
-    if ALARMS in snapshot.tables and "number" in {column.name for column in snapshot.columns(MESSAGES)}:
-        is_open = f"number IN (SELECT alarm::VARCHAR FROM {ALARMS} WHERE state = 'raised')"  # noqa: S608 - constants
-        condition += " OR is_open OR number IN (SELECT number FROM messages WHERE is_waiting)"
-    sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting, {is_open} AS is_open FROM {MESSAGES})
-        FROM messages WHERE {condition} ORDER BY made_at"""  # noqa: S608 - constants
-    return snapshot.query(sql).dicts()
-
-
-def _get_position(row: Mapping[str, Any]) -> int:
-    return row.get("position") or 0
-
-
-def _get_destination(row: Mapping[str, Any]) -> Destination:
-    return Destination(row["receiver"], row.get("destination") or "")

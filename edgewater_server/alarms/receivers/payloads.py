@@ -10,7 +10,14 @@ from typing import Any
 from edgewater_server.alarms.definition.config_types import Receiver, fill_template
 from edgewater_server.alarms.delivery.notification import Notification
 
-__all__ = ["build_document", "build_payload", "fill_json_template", "format_topic", "get_template_fields"]
+__all__ = [
+    "build_document",
+    "build_payload",
+    "fill_json_template",
+    "format_topic",
+    "get_template_fields",
+    "locate_topic",
+]
 
 _UNSAFE_IN_TOPIC = re.compile(r"[/+#\x00-\x1f]")
 
@@ -49,3 +56,8 @@ def build_payload(receiver: Receiver, message: Notification) -> bytes:
 def format_topic(pattern: str, fields: Mapping[str, str]) -> str:
     """Fill the fields into a topic pattern, replacing their separators, wildcards and control characters."""
     return fill_template(pattern, fields, lambda text: _UNSAFE_IN_TOPIC.sub("-", text))
+
+
+def locate_topic(receiver: Receiver, fields: Mapping[str, str]) -> tuple[str, str]:
+    """Return the broker and the topic to which an MQTT receiver with one address sends a message with `fields`."""
+    return receiver.server, format_topic(receiver.places[0], fields)

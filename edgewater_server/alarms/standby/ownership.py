@@ -33,6 +33,11 @@ class Ownership(Protocol):
     problem: str
 
     @property
+    def displaces_owner(self) -> bool:
+        """Whether this service was chosen as soon as it applied, so that the last owner may still be running."""
+        ...
+
+    @property
     def is_standby(self) -> bool:
         """Whether another service has been chosen. Any thread may read this."""
         ...
@@ -58,6 +63,10 @@ class FileOwnership:
     @property
     def is_standby(self) -> bool:
         return not (self._is_locked or self.problem)
+
+    @property
+    def displaces_owner(self) -> bool:
+        return False
 
     def claim(self) -> Role:
         if not self._is_locked and not self.problem:
@@ -94,6 +103,10 @@ class ChainedOwnership:
     @property
     def is_standby(self) -> bool:
         return self._first.is_standby or self._second.is_standby
+
+    @property
+    def displaces_owner(self) -> bool:
+        return self._second.displaces_owner
 
     def claim(self) -> Role:
         role = self._first.claim()

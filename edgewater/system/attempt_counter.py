@@ -1,7 +1,4 @@
-"""Count attempts across the agent's restarts, so that the wait before the next one can double.
-
-The count belongs in the run folder, which is in memory. So it wears no card, and ends with a reboot.
-"""
+"""Count attempts across restarts, so that the wait before the next one can double."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ __all__ = ["AttemptCounter"]
 
 _DOUBLINGS_MAX = 30
 
-log = logging.getLogger("edgewater.agent")
+log = logging.getLogger(__name__)
 
 
 class AttemptCounter:
