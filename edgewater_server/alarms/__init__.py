@@ -16,5 +16,5 @@
     receivers/, calls/                send them, or call a function on a device
 
 `coverage.py` works out which devices each rule watches, and `backtest.py` is `edgewater alarms test`.
-`standby/` chooses the service that does all this.
+`standby/` chooses the service that does all this, and finds the rules that a further host must leave alone.
 """

@@ -21,7 +21,7 @@ from .audiences import choose_for_control
 from .occurrence import NOT_WATCHED, Occurrence
 from .timeline import Timeline
 
-__all__ = ["CONTROL_ALARM_DELAY", "ControlAlarms"]
+__all__ = ["CONTROL_ALARM_DELAY", "ControlAlarms", "name_control_rule"]
 
 CONTROL_ALARM_DELAY = timedelta(minutes=1)
 """A control that has had a problem for this long raises its alarm."""
@@ -141,8 +141,13 @@ class ControlAlarms:
         return set(alarm.receivers) if problem.key in alarm.announced else set()
 
 
+def name_control_rule(control: str) -> str:
+    """Return the name of the built-in rule about a control."""
+    return _RULE_PREFIX + control
+
+
 def _make_rule(control: str, receivers: Iterable[str]) -> AlarmRule:
-    return AlarmRule(name=_RULE_PREFIX + control, kind=RuleKind.BUILT_IN, to=tuple(sorted(receivers)), text="{why}")
+    return AlarmRule(name=name_control_rule(control), kind=RuleKind.BUILT_IN, to=tuple(sorted(receivers)), text="{why}")
 
 
 def _describe_problems(conditions: list[Condition]) -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import datetime
+
+import msgspec
 
 from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock
@@ -45,8 +47,11 @@ class RuleEvaluators:
         self._built_in = built_in
         self._send_intervals: dict[str, float] = {}
 
-    def load(self, stored: Mapping[tuple[str, str], StateEntries]) -> None:
-        """Restore the evaluators, and the timeline that they share."""
+    def load(self, stored: Mapping[tuple[str, str], StateEntries], hidden_rules: Collection[str] = ()) -> None:
+        """Restore the evaluators, and the timeline that they share. `hidden_rules` do not run, but keep state."""
+        self._hidden_rules = hidden_rules
+        if hidden_rules:
+            stored = _omit_entries(stored, hidden_rules)
         self.thresholds = ThresholdEvaluator(stored, self._timeline)
         self._timeline.load(stored, self.thresholds.last_seqs)
         self._no_data = NoDataEvaluator(stored, self._timeline)
@@ -66,12 +71,14 @@ class RuleEvaluators:
         tracker: AlarmTracker,
     ) -> None:
         """Switch to these rules and this registry, and continue from the tracker's alarms."""
-        alarms = rules.alarms.values()
-        self._rules = rules
+        self._all_rules = rules
+        self._rules = rules.omit_rules(self._hidden_rules)
+        alarms = self._rules.alarms.values()
         self._device_details = device_details
         self._expected = (registry.keys() - {ALL_DEVICES}).union(*(rule.watches.literal_names for rule in alarms))
 
-        self.thresholds.set_rules(alarms, device_details, registry)
+        holding = tracker.list_holding(RuleKind.THRESHOLD)
+        self.thresholds.set_rules(alarms, device_details, registry, self._hidden_rules, holding)
         silences = tracker.list_holding(RuleKind.NO_DATA)
         self._no_data.set_alarms(silences)
         self._silent_readings.set_rules(alarms, silences)
@@ -99,7 +106,8 @@ class RuleEvaluators:
         tracker.set_devices(itertools.chain(self._expected, sightings.devices if sightings else ()))
         tracker.update_kind(RuleKind.NO_DATA, silences, now)
 
-        built_in_alarms = [*self._built_in.evaluate(document, self._rules, tracker, now)]
+        # Hidden rules still say who operates the site, and so gets the built-in alarms.
+        built_in_alarms = [*self._built_in.evaluate(document, self._all_rules, tracker, now)]
         tracker.update_kind(RuleKind.BUILT_IN, built_in_alarms, now)
         problem_alarms = self._problems.evaluate(
             document, self._rules, details, tracker.is_holding, self._built_in.list_informed
@@ -161,3 +169,17 @@ class RuleEvaluators:
     def cancel_queries(self, timeout_s: float) -> None:
         """Stop the running queries. This works before `load()` too."""
         self._query_runner.cancel_all(timeout_s)
+
+
+def _omit_entries(
+    stored: Mapping[tuple[str, str], StateEntries], rules: Collection[str]
+) -> Mapping[tuple[str, str], StateEntries]:
+    """Leave out the entries whose key begins with one of `rules`. Their evaluator would delete them."""
+    visible = defaultdict[tuple[str, str], StateEntries](dict, stored)
+    for kind in (("queries", "row"), ("problems", "problem")):
+        visible[kind] = {
+            name: value
+            for name, value in visible[kind].items()
+            if msgspec.json.decode(name.partition(" ")[2])[0] not in rules
+        }
+    return visible

@@ -115,9 +115,12 @@ class AlarmTracker:
     """The alarms of one lake. Call `set_rules()` before any other method.
 
     `first_run_at` is when alarms were first evaluated on this lake. Nobody is notified of alarms that ended earlier.
+    The stored alarms of `hidden_rules` stay as they are, and only `list_open()` has them.
     """
 
-    def __init__(self, snapshot: InternalSnapshot, first_run_at: datetime, now: datetime) -> None:
+    def __init__(
+        self, snapshot: InternalSnapshot, first_run_at: datetime, now: datetime, hidden_rules: Collection[str] = ()
+    ) -> None:
         self.open: dict[AlarmKey, AlarmRecord] = {}
         self.closed: dict[AlarmKey, AlarmRecord] = {}
         """The alarms that users have closed, and whose condition still holds."""
@@ -127,6 +130,8 @@ class AlarmTracker:
         self.ended_by_edit: set[AlarmKey] = set()
         """The alarms, even closed ones, that an edit of the settings or the registry has ended. Callers clear it."""
         self._first_run_at = first_run_at
+        self._hidden_rules = hidden_rules
+        self._hidden_open: list[AlarmRecord] = []
         self._by_series = defaultdict[SeriesKey, list[AlarmRecord]](list)
         self._changed: set[AlarmRecord] = set()
         self._keys: OrderedDict[str, AlarmKey] = OrderedDict()
@@ -145,6 +150,11 @@ class AlarmTracker:
 
     def _add(self, entry: AlarmRecord) -> AlarmRecord:
         self._last_number = entry.alarm
+        if entry.rule in self._hidden_rules:
+            if entry.state == "raised":
+                self._hidden_open.append(entry)
+            return entry
+
         if entry.state == "raised":
             self.open[entry.key] = entry
         elif entry.condition_until is None:
@@ -156,6 +166,10 @@ class AlarmTracker:
             if len(self._keys) > _KEYS_MAX:
                 self._keys.popitem(last=False)
         return entry
+
+    def list_open(self) -> list[AlarmRecord]:
+        """Return the open alarms, including those of the hidden rules."""
+        return [*self.open.values(), *self._hidden_open]
 
     def is_muted(self, number: str, key: AlarmKey, now: datetime) -> bool:
         """Return True if a message's alarm is muted. The number decides, as a redacted message lacks part of `key`."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from edgewater.system.shared_files import last_good_files
 from stream_jobs.failover import BROKEN_AFTER_S
 
 from .hosts import FIRST_HOST, get_host_name
+from .rule_difference import RULES, compare_rules
 
 __all__ = [
     "ALARMS",
@@ -44,6 +46,7 @@ __all__ = [
     "is_further_host",
     "measure_project_link",
     "read_digests",
+    "remove_passwords",
     "write_digests",
 ]
 
@@ -62,10 +65,14 @@ SETTINGS = ""
 """Stands for the settings file, whose name does not matter."""
 _SETTINGS_NAME = "the settings"
 _FILES_MAX = 20
+_URL_PASSWORD = re.compile(r"(://[^/:@\s]*):[^/\s]*@")
 
 
 class ProjectDigests(msgspec.Struct, frozen=True):
-    """Each job file, and each part of the settings, has a digest for every file that it consists of."""
+    """Each job file, and each part of the settings, has a digest for every file that it consists of.
+
+    The part RULES has one for every alarm rule and control instead.
+    """
 
     jobs: dict[str, dict[str, str]] = {}
     parts: dict[str, dict[str, str]] = {}
@@ -88,6 +95,15 @@ def compute_digest(content: object) -> str:
     if not isinstance(content, bytes):
         content = json.dumps(content, sort_keys=True, default=str).encode()
     return hashlib.sha256(content.replace(b"\r\n", b"\n")).hexdigest()[:16]
+
+
+def remove_passwords(value: object) -> object:
+    """Return a value from the settings without the passwords in its URLs. Other secrets are only named there."""
+    if isinstance(value, dict):
+        return {key: remove_passwords(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [remove_passwords(item) for item in value]
+    return _URL_PASSWORD.sub(r"\1@", value) if isinstance(value, str) else value
 
 
 def decode_digests(content: bytes) -> ProjectDigests | None:
@@ -129,7 +145,8 @@ def measure_project_link(*parts: str) -> dict[str, float]:
     own, first = read_digests(folder / OWN_FILE), read_digests(folder / FIRST_FILE)
     if own is None or first is None:
         return {PROJECT_LINK: BROKEN_AFTER_S}
-    return {} if own.agrees_on(first, *parts) else {PROJECT_LINK: BROKEN_AFTER_S}
+    known = [part for part in parts if part in first.parts]  # A first host of an earlier release has fewer.
+    return {} if own.agrees_on(first, *known) else {PROJECT_LINK: BROKEN_AFTER_S}
 
 
 def describe_difference(host: str, own: ProjectDigests, first: ProjectDigests | None) -> ProjectDifference | None:
@@ -145,6 +162,8 @@ def describe_difference(host: str, own: ProjectDigests, first: ProjectDigests | 
         files |= differing
         if SETTINGS in differing:
             topics.append(part)
+    if not files and _list_rule_effects(own, first):
+        files, topics = {SETTINGS}, ["time zone"]  # A rule depends on nothing else outside the part ALARMS.
     if not files:
         return None
 
@@ -160,9 +179,17 @@ def _list_differing(own: Mapping[str, str] | None, first: Mapping[str, str] | No
     return {file for file in {*own, *first} if own.get(file) != first.get(file)}
 
 
+def _list_rule_effects(own: ProjectDigests, first: ProjectDigests) -> list[str]:
+    if RULES not in own.parts:
+        return []
+    return compare_rules(own.parts[RULES], first.parts.get(RULES)).list_effects()
+
+
 def _list_effects(own: ProjectDigests, first: ProjectDigests, jobs: list[str]) -> list[str]:
     effects = [f"does not run {', '.join(jobs[:_FILES_MAX])}"] if jobs else []
-    if not own.agrees_on(first, ALARMS, GRANTS):
+    if rule_effects := _list_rule_effects(own, first):
+        effects.append(f"runs the alarms only if no other host can (and then {', and '.join(rule_effects)})")
+    elif not own.agrees_on(first, ALARMS, GRANTS):
         effects.append("runs the alarms only if no other host can")
     if not own.agrees_on(first, ELECTED_MAPPINGS):
         effects.append("reads outside sources only if no other host can")

@@ -15,7 +15,7 @@ import logging
 import math
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -106,13 +106,24 @@ class CallQueue:
         self._blocked_until_s: dict[CallTarget, float] = {}
 
     def load(
-        self, snapshot: InternalSnapshot, rules: AlarmConfig, open_alarms: Iterable[AlarmRecord], now: datetime
+        self,
+        snapshot: InternalSnapshot,
+        rules: AlarmConfig,
+        open_alarms: Iterable[AlarmRecord],
+        now: datetime,
+        hidden_rules: Collection[str] = (),
     ) -> None:
-        """Restore the state from the lake. The attempts of this process continue if the lake has them."""
+        """Restore the state from the lake. The attempts of this process continue if the lake has them.
+
+        No call of `hidden_rules` is made, but their `open_alarms` still hold back the end calls of others.
+        """
         records, starts = load_relevant_calls(snapshot, now - FAILURE_PERIOD)
         # An older version may have ended an alarm. Its start must not keep later alarms from calling their end.
         open_numbers = {entry.alarm for entry in open_alarms}
         starts = [record for record in starts if record.alarm in open_numbers]
+        self._hidden_rules = hidden_rules
+        self._hidden_targets = {record.target for record in starts if record.rule in hidden_rules}
+        starts = [record for record in starts if record.rule not in hidden_rules]
 
         self._last_number = records[-1].call if records else 0
         self._changed.clear()
@@ -126,7 +137,8 @@ class CallQueue:
         for record in starts:
             self._starts[record.alarm].append(record)
 
-        self._pending = {item.call: self._restore(item, rules, now) for item in records if not item.is_finished}
+        unfinished = [self._restore(item, rules, now) for item in records if not item.is_finished]
+        self._pending = {call.record.call: call for call in unfinished if call.record.rule not in hidden_rules}
         traces = {call.record.trace for call in self._pending.values()}
         self._attempts = {
             trace: replace(tracked, is_collected=False) for trace, tracked in self._attempts.items() if trace in traces
@@ -136,9 +148,12 @@ class CallQueue:
                 self._note_outcome(record)
 
         for target in self._held.list_targets():
-            if not self.restarts.has_open_alarm(target):
+            if not self._has_open_alarm(target):
                 for record in self._held.release(target):
                     self._finish(record, "skipped", "an earlier release has ended that alarm", now)
+
+    def _has_open_alarm(self, target: CallTarget) -> bool:
+        return target in self._hidden_targets or self.restarts.has_open_alarm(target)
 
     def _restore(self, record: CallRecord, rules: AlarmConfig, now: datetime) -> _PendingCall:
         known = self._pending.get(record.call)
@@ -200,11 +215,7 @@ class CallQueue:
         for target, calls in by_target.items():
             is_start_waiting = False
             for index, call in enumerate(calls):
-                if (
-                    call.record.event == "end"
-                    and self.restarts.has_open_alarm(target)
-                    and _may_hold(call.record, rules)
-                ):
+                if call.record.event == "end" and self._has_open_alarm(target) and _may_hold(call.record, rules):
                     self._hold(call.record, now)
                 elif verdict := self._find_reason_to_stop(call, calls[index + 1 :], rules, now, is_start_waiting):
                     self._finish(call.record, *verdict, now)
@@ -233,7 +244,7 @@ class CallQueue:
             record = build_end(rules, start, entry, text, now)
             self._add(record)
             self.restarts.remove(start)
-            if not self.restarts.has_open_alarm(record.target):
+            if not self._has_open_alarm(record.target):
                 for held in self._held.release(record.target):
                     renew(held, now)
                     held.measured_at = None  # Its alarm has stayed over, however rarely its sensor reports.
@@ -272,8 +283,12 @@ class CallQueue:
         self._enqueue(record)
 
     def _enqueue(self, record: CallRecord) -> None:
-        self._pending[record.call] = _PendingCall(record, self._clock.monotonic_s() + record.lifetime.total_seconds())
         self._changed.add(record)
+        if record.rule in self._hidden_rules:
+            # This held end now waits in the lake for a host that has its rule, and so follows the other ends.
+            record.owed |= record.target in self._started_targets
+            return
+        self._pending[record.call] = _PendingCall(record, self._clock.monotonic_s() + record.lifetime.total_seconds())
 
     def _is_running(self, call: _PendingCall) -> bool:
         tracked = self._attempts.get(call.record.trace)
@@ -311,7 +326,7 @@ class CallQueue:
             return "skipped", "the settings no longer allow it"
         if record.arguments is None:
             return "skipped", "the receiver has no end"
-        if record.event == "end" and self.restarts.has_open_alarm(record.target):
+        if record.event == "end" and self._has_open_alarm(record.target):
             return "skipped", _OTHER_ALARM
         if record.event == "end" and not (record.owed or follows_start or record.target in self._started_targets):
             return "skipped", "the start call has not run"

@@ -154,6 +154,12 @@ class DemandFinder:
 def explain_lapse(demand: Demand, expires_s: float) -> str:
     """Return the text of the problem of a lapsed `set`. It names no rule, because customers may read it."""
     start, age = "an alarm no longer sets it, because", format_duration(expires_s)
+    if demand.has_differing_rules:
+        return (
+            f"{start} the host that runs the alarms now has other rules for it than the first host; "
+            "start the first host, or pull the project on the others"
+        )
+
     reading = f"reading {sanitize_field(demand.reading)}" if demand.reading else "reading"
     if demand.behind_s:
         # The text is stored, so it must not change with each reading.

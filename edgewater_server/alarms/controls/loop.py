@@ -30,9 +30,11 @@ from lake.devices.last_seen import list_seen_devices
 from lake.devices.registry import ALL_DEVICES
 from lake.devices.tombstones import TOMBSTONES_POSITION, Tombstones, decode_tombstones
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from stream_jobs.cluster.rule_difference import NO_DIFFERENCE, RuleDifference
 from stream_jobs.jobs.state_store import StateEntries
 
 from .demands import DemandFinder
+from .differing_rules import refuse_request, restrict_demands
 from .judging import judge_request
 from .problems import list_blocked_controls, list_notices, list_problems, make_notice, update_state
 from .reports import Availability, Report, ReportReader
@@ -111,9 +113,16 @@ class ControlLoop:
                 record.pause = RESTORED  # Those that are removed may return.
                 record.revision += int(self._timeline.now.timestamp())  # The lost revisions must not occur again.
 
-    def set_rules(self, rules: AlarmConfig, details: DeviceDetails, registered: Iterable[str]) -> None:
-        """Switch to these rules and registry values."""
-        self._declared = rules.controls
+    def set_rules(
+        self,
+        rules: AlarmConfig,
+        details: DeviceDetails,
+        registered: Iterable[str],
+        difference: RuleDifference = NO_DIFFERENCE,
+    ) -> None:
+        """Switch to these rules and registry values. `difference` is that from the first host of a cluster."""
+        self._difference = difference
+        self._declared = {name: control for name, control in rules.controls.items() if name not in difference.controls}
         self._details = details
         self._demands = DemandFinder(rules, details, self._timeline)
         self._registered = set(registered) - {ALL_DEVICES}
@@ -124,7 +133,8 @@ class ControlLoop:
         self._controls = {} if self._foreign_tables else self._declared
         if self._controls:
             self._entries["owner"] = self._owner
-        self._targets.set_controls(self._controls, self._details, self._timeline.steady.timestamp())
+        now_s = self._timeline.steady.timestamp()
+        self._targets.set_controls(self._controls, self._details, now_s, self._difference.controls)
         self._targets.add_devices(self._registered)
 
     def _note_release(self, key: TargetKey, warning: str) -> None:
@@ -132,12 +142,6 @@ class ControlLoop:
         self._warnings.pop(key, None)
         if warning:
             self._warnings[key] = self._clock.monotonic_s() + _WARNING_S, warning
-
-    def resend_safe_values(self) -> None:
-        """Have a `force` or off sent again where no report shows that it arrived. Other values might undo a button."""
-        for target in self._targets.active.values():
-            if target.control.mqtt and not target.control.confirm and target.wants_safe_value:
-                target.doubt(self._timeline.steady.timestamp())
 
     def update(self, snapshot: InternalSnapshot, document: IngestStatus | None, tracker: AlarmTracker) -> None:
         """Decide what each target wants, from the alarms, the results, the devices' reports and the requests."""
@@ -202,6 +206,8 @@ class ControlLoop:
         """Return the targets whose pause has begun."""
 
         def is_disowned(rule: str, device: str) -> bool:
+            if rule in self._difference.rules:
+                return True
             # An alarm that holds, and acts no more, has lost its `force` or `set` by an edit.
             return any(key[:2] == (rule, device) for key in (*tracker.ended_by_edit, *tracker.list_holding_keys()))
 
@@ -210,7 +216,8 @@ class ControlLoop:
                 target.pause(RESTORED)
             if self._has_crashed or self._is_restored:
                 target.doubt(now_s)
-            target.apply_demands(demands.get(key) or Demands(), is_disowned, now_s)
+            own_demands = restrict_demands(target, demands.get(key) or Demands(), self._difference)
+            target.apply_demands(own_demands, is_disowned, now_s)
 
         paused = {key for key, target in self._targets.active.items() if target.is_newly_paused}
         for key in paused:
@@ -287,6 +294,10 @@ class ControlLoop:
         now = read_utc(self._clock)
         waited_s = self._decided_s - self._judged_s
         for request in load_pending_requests(snapshot):
+            if request.control in self._difference.controls:
+                self._verdicts.append(refuse_request(request, read_utc(self._clock)))
+                continue
+
             key = request.control, request.device
             target = self._targets.active.get(key)
             self._verdicts.append(judge_request(request, target, now, now_s, is_void=key in paused, waited_s=waited_s))

@@ -52,6 +52,7 @@ class TargetSet:
         self._declarations: dict[str, Declaration] = {}
         self._published: dict[str, Declaration] = {}
         self._controls: Mapping[str, Control] = {}
+        self._untouched: Collection[str] = ()
         self._actuators: dict[str, Actuator] = {}
         self._patterns: list[Control] = []
         self._devices: set[str] = set()
@@ -72,13 +73,17 @@ class TargetSet:
                 del self.active[key]
         return records
 
-    def set_controls(self, controls: Mapping[str, Control], details: DeviceDetails, now_s: float) -> None:
-        """Switch to these declarations and registry values."""
+    def set_controls(
+        self, controls: Mapping[str, Control], details: DeviceDetails, now_s: float, untouched: Collection[str] = ()
+    ) -> None:
+        """Switch to these declarations and registry values. What is stored for the `untouched` controls stays."""
+        self._untouched = untouched
         self._details = details
         self._edited_s = now_s
         self._controls = controls
         self._actuators = {name: identify_actuator(control) for name, control in controls.items()}
         self._declarations = {name: _declare(control) for name, control in controls.items()}
+        self._declarations |= {name: stored for name, stored in self._published.items() if name in untouched}
         self._patterns = [control for control in controls.values() if control.has_pattern]
         self._devices = set()
         self._counts = Counter()
@@ -133,7 +138,8 @@ class TargetSet:
     def _group_records(self) -> defaultdict[str, list[TargetRecord]]:
         by_device = defaultdict[str, list[TargetRecord]](list)
         for record in self._records.values():
-            by_device[record.device].append(record)
+            if record.control not in self._untouched:
+                by_device[record.device].append(record)
         return by_device
 
     def _apply_matches(

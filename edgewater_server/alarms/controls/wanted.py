@@ -25,6 +25,8 @@ class Demand(NamedTuple):
     """For a lapsed `set` whose readings still arrive, how old they are on arrival."""
     is_stale: bool = False
     """Whether a `force` lacks a fresh reading, so that it may never end."""
+    has_differing_rules: bool = False
+    """Whether a `set` has lapsed because this host's rules for the control are not the first host's."""
 
 
 @dataclass(slots=True)

@@ -7,6 +7,8 @@ Limits: ALARMS_MAX alarm rules, RECEIVERS_MAX receivers and CONTROLS_MAX control
 
 from __future__ import annotations
 
+import copy
+from collections.abc import Collection
 from datetime import UTC, tzinfo
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -56,6 +58,7 @@ class AlarmConfig:
 
     def __init__(self, file: Path) -> None:
         document = TomlFile.read(file)
+        self.tables = document.tables
         top = TomlTable(document, document.tables, None)
         receiver_tables = top.table("to")
         alarms = top.tables("alarms", _KEYS)
@@ -73,9 +76,12 @@ class AlarmConfig:
         self.message_zone = self.zone
         if self.zone is None and display_zone:
             self.message_zone = load_zone(display_zone)
+        self.project_zone = None
+        """The project's time zone, if schedules follow it."""
         with skip_on_error():
             if self.zone is None and (project_zone := read_project_timezone(file)):
                 self.zone = load_zone(project_zone)
+                self.project_zone = project_zone
 
         mail_context = {
             "timezone": str(self.message_zone) if self.message_zone else "",
@@ -109,6 +115,12 @@ class AlarmConfig:
                 self.results += self._parse_results(table)
 
         self._parse_home_assistant(top, receivers)
+
+    def omit_rules(self, names: Collection[str]) -> AlarmConfig:
+        """Return these settings without the named alarm rules."""
+        config = copy.copy(self)
+        config.alarms = {name: rule for name, rule in self.alarms.items() if name not in names}
+        return config
 
     def _parse_home_assistant(self, top: TomlTable, receivers: ReceiverParser) -> None:
         self.home_assistant: Selector | None = None

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 
 from edgewater.errors import RetryError
 from stream_jobs.cluster.digests import ALARMS, GRANTS, measure_project_link
+from stream_jobs.cluster.rule_difference import RULES
 from stream_jobs.failover import BROKEN_AFTER_S
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
@@ -82,7 +83,7 @@ class AlarmLinks:
 
     def measure_failures(self, *, has_partner: bool) -> dict[str, float]:
         """Return the failures for a `LinkWatchdog`."""
-        return self._measure_own_failures(has_partner=has_partner) | measure_project_link(ALARMS, GRANTS)
+        return self._measure_own_failures(has_partner=has_partner) | measure_project_link(ALARMS, GRANTS, RULES)
 
     def _measure_own_failures(self, *, has_partner: bool) -> dict[str, float]:
         if failures := self.probe.measure_failures(has_partner=has_partner):

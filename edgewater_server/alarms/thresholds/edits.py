@@ -66,10 +66,22 @@ class EditDetector:
         """Whether there is a version that is not stored yet."""
         return bool(self._changes)
 
-    def compare(self, rules: list[AlarmRule], device_details: DeviceDetails, registered: Iterable[str]) -> Edit | None:
-        """Switch to this version. Return the edit, or None if nothing has changed or there is no previous version."""
+    def compare(
+        self,
+        rules: list[AlarmRule],
+        device_details: DeviceDetails,
+        registered: Iterable[str],
+        paused: Collection[str] = (),
+    ) -> Edit | None:
+        """Switch to this version. Return the edit, or None if nothing has changed or there is no previous version.
+
+        The `paused` rules keep their previous version, so that their return is no edit.
+        """
         digests = {rule.name: _digest_condition(rule) for rule in rules}
         keys = {key for rule in rules for key in _list_registry_keys(rule)}
+        if kept := {name: digest for name, digest in (self._digests or {}).items() if name in paused}:
+            digests |= kept
+            keys.update(*self._registry.values())
         registry = _select_values(keys, device_details, registered)
         previous_digests = self._digests
         previous = self._registry

@@ -18,21 +18,22 @@ from edgewater.errors import EdgewaterError
 from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
 from edgewater.system.shared_files.last_good_files import reading_copies
+from edgewater_server.alarms.definition.rule_digests import compute_rule_digests
 from edgewater_server.site.configuration import ALARM_SETTINGS
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import Program, Version, parse_tables
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.cluster import digests
-from stream_jobs.cluster.digests import SETTINGS, ProjectDigests, compute_digest
+from stream_jobs.cluster.digests import SETTINGS, ProjectDigests, compute_digest, remove_passwords
 from stream_jobs.cluster.hosts import FIRST_HOST, has_other_hosts, read_host_name
+from stream_jobs.cluster.rule_difference import RULES
 from stream_jobs.worker.settings import WorkerSettings
 
 __all__ = ["ProjectFollower", "compute_project_digests"]
 
 _QUERY_FILE = re.compile(rb"""["']([\w./{}*-]*\.sql)["']""")
 _QUERY_FILES_INTERVAL_S = 2.0
-_URL_PASSWORD = re.compile(r"(://[^/:@\s]*):[^/\s]*@")
 
 
 class ProjectFollower:
@@ -148,8 +149,9 @@ def compute_project_digests(
         digests.ELECTED_MAPPINGS: [mapping for mapping in mappings if _has_outside_source(mapping, tables)],
         digests.RETENTION: [parse_retention(worker.retention), float(worker.log_retention_s), worker.trim_log],
     }
-    parts = {part: {SETTINGS: compute_digest(_remove_passwords(value))} for part, value in values.items()}
+    parts = {part: {SETTINGS: compute_digest(remove_passwords(value))} for part, value in values.items()}
     parts[digests.ALARMS] |= _digest_files(settings, settings_file)  # These are the files of Python receivers.
+    parts[RULES] = compute_rule_digests(tables, read_project_timezone(settings_file))
     settings_name = "" if settings_file is None else _name_file(settings_file, settings_file)
     return ProjectDigests(jobs, parts, settings_name, is_retention_paused)
 
@@ -186,12 +188,3 @@ def _name_file(path: Path, settings_file: Path | None) -> str:
 
 def _make_encodable(name: str) -> str:
     return os.fsencode(name).decode(errors="backslashreplace")
-
-
-def _remove_passwords(value: object) -> object:
-    """Other secrets are only named in the settings, but a URL can contain its password."""
-    if isinstance(value, dict):
-        return {key: _remove_passwords(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_remove_passwords(item) for item in value]
-    return _URL_PASSWORD.sub(r"\1@", value) if isinstance(value, str) else value
