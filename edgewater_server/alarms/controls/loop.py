@@ -113,6 +113,11 @@ class ControlLoop:
                 record.pause = RESTORED  # Those that are removed may return.
                 record.revision += int(self._timeline.now.timestamp())  # The lost revisions must not occur again.
 
+    @property
+    def follows_restore(self) -> bool:
+        """Whether the lake has been restored since the last stored pass. Read this right after `load()`."""
+        return self._is_restored
+
     def set_rules(
         self,
         rules: AlarmConfig,

@@ -132,19 +132,25 @@ class NotificationOutbox:
 
     def repeat_commands(self) -> None:
         """Queue the `text` of the alarms that were open at loading again, since a crash loses retained messages."""
-        held = {(message.number, message.destination.receiver) for message in self.list_held()}
         for message in self._sent_starts:
             alarm = self._alarms[message.number]
             for target in self._list_lamps(message):
-                is_open = alarm.is_open and not alarm.routes[target].has_end
-                if is_open or (message.number, target.receiver) in held:
+                if alarm.is_open and not alarm.routes[target].has_end:
                     self._store(replace(message, destination=target), answer="")
 
-    def repeat_ends(self, snapshot: InternalSnapshot) -> None:
-        """Queue `over` again for each lamp that has had one and gets no other command. Call `repeat_commands()` first.
+    def repeat_lamp_states(self, snapshot: InternalSnapshot) -> None:
+        """Queue each lamp's present command, which another host may have sent to its own broker."""
+        self.repeat_commands()
 
-        Another host may have sent it to its own broker, while this host's broker still retains the `text`.
-        """
+        held = {(message.number, message.destination.receiver) for message in self.list_held()}
+        for message in self._sent_starts:
+            for target in self._list_lamps(message):
+                if (message.number, target.receiver) in held:
+                    self._store(replace(message, destination=target), answer="")
+        self._repeat_ends(snapshot)
+
+    def _repeat_ends(self, snapshot: InternalSnapshot) -> None:
+        """Queue `over` again for each lamp that has had one, unless another command is waiting for it."""
         topics: set[tuple[str, str]] = set()
         for messages in self.waiting.values():
             for message in messages.values():

@@ -42,10 +42,16 @@ class Market(Plant):
         self.file = folder / "edgewater.toml"
         super().__init__(folder, lake)
 
-    def restart(self) -> None:
+    def restart(self, **options: bool) -> None:
         sender = NotificationSender(self.clock, lambda attempt: attempt.run(self._record))
         self.service = AlarmService(
-            self.file, self.file.parent, self.lake, clock=self.clock, read_status=self._read_status, sender=sender
+            self.file,
+            self.file.parent,
+            self.lake,
+            clock=self.clock,
+            read_status=self._read_status,
+            sender=sender,
+            **options,
         )
 
     def _record(self, receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
@@ -159,6 +165,15 @@ def test_end_of_another_alarm_leaves_the_lamp_of_a_held_end_on(market: Market) -
     market.run(20, {"oak": 9.0})
     market.report(40, "oak")
     assert market.texts["lamp"] == ["ON", "ON"]
+
+
+def test_lamp_of_a_held_end_gets_its_command_again_when_the_first_host_takes_back(market: Market) -> None:
+    market.lose(["oak", "elm"])
+    market.report(20, "oak")
+    market.restart(takes_back=True)
+    market.report(20, "oak")
+    assert len(market.texts["elm"]) == 1
+    assert market.texts["elm-lamp"] == ["ON", "ON"]
 
 
 def test_end_does_not_wait_for_a_device_that_is_no_longer_expected(market: Market) -> None:

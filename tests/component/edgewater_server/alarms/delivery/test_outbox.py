@@ -46,6 +46,7 @@ class World:
         self.timeline = Timeline(self.clock)
         self.lake = open_commits(folder / "lake", create=True)
         self.tracker = SimpleNamespace(open={}, is_muted=lambda *_: False)
+        self.tracker.list_open = self.tracker.open.values
         self.down, self.refused_devices, self.details = {}, set(), {}
         self.tried, self.arrived, self._records, self._unsaved = [], [], {}, []
         self.restart(receivers)
