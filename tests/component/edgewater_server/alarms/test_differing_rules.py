@@ -271,6 +271,25 @@ def test_first_host_catches_up_on_the_values_that_the_stale_host_passed(cluster)
     assert cluster.select("until, reason")[:2] == [(ended_at, None)] * 2
 
 
+def test_two_rules_of_one_reading_each_get_their_alarms_once(cluster):
+    very_hot = edited(HOT).replace('name = "hot"', 'name = "very hot"')
+    cluster.start(HOT + very_hot, HOT)
+    times = []
+    for host, values in (("first", [60]), ("b", [9, 0, 60]), ("first", [9, 0])):
+        cluster.hand_to(host)
+        for value in values:
+            cluster.measure(hot=value)
+            times.append(read_utc(cluster.clock))
+
+    assert cluster.select("rule, since, until", "edgewater_alarms ORDER BY ALL") == [
+        ("hot", times[0], times[2]),
+        ("hot", times[3], times[5]),
+        ("very hot", times[0], times[1]),
+        ("very hot", times[3], times[4]),
+    ]
+    assert cluster.take() == sorted(["hot raised", "hot ended", "very hot raised", "very hot ended"] * 2)
+
+
 @pytest.mark.parametrize(
     "condition",
     [
