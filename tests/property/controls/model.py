@@ -35,6 +35,7 @@ class _Tap(NamedTuple):
     shown_s: float
     changes: int
     steps: int
+    stored_s: float = 0.0
 
 
 class Model:
@@ -56,6 +57,7 @@ class Model:
 
         self._owner: Service | None = None
         self._starts_at_s = 0.0
+        self._passed_s = -math.inf
         self._kill_at = ""
         self._stale_owner: Service | None = None
         self._stale_from_s = 0.0
@@ -114,7 +116,7 @@ class Model:
             if due_s <= now_s:
                 self._delayed_taps.remove((due_s, tap))
                 self._server.write_request(tap.request)
-                self._taps.append(tap)
+                self._taps.append(tap._replace(stored_s=now_s))
 
         if self._owner is None and now_s >= self._starts_at_s:
             clock = HostClock(lambda: self._plant.now_s, self._read_wall_s)
@@ -158,6 +160,7 @@ class Model:
             return
 
         self._decide()
+        self._passed_s = self._plant.now_s
         for command in self._plant.started:
             self._log(f"started {command}")
             self._judges[command.control].check_attempt()
@@ -179,6 +182,7 @@ class Model:
 
     def _lose_owner(self, down_s: float, *, is_crash: bool = True) -> None:
         self._owner = self._stale_owner = None
+        self._passed_s = -math.inf
         self._kill_at = ""
         self._starts_at_s = self._plant.now_s + down_s
         self._busy_until_s = self._plant.now_s + min(down_s, 20) + _BUSY_S
@@ -237,11 +241,14 @@ class Model:
     def _judge_tap(self, tap: _Tap, judge: RelayJudge, *, is_void: bool, is_current: bool) -> None:
         text = tap.request.value
         value = None if text == "auto" else float(text) if text[0].isdigit() else text
+        # The time in an Off may be that of a wrong clock, so its wait in the lake counts.
+        is_old = self._plant.now_s - tap.shown_s > _REQUEST_AGE_S_MAX
+        has_waited = self._plant.now_s - tap.stored_s > _REQUEST_AGE_S_MAX
         reasons = {
             "invalid": value is not None and not judge.oracle.actuator.allows(value),
             "void": is_void,
-            "too old": self._plant.now_s - tap.shown_s > _REQUEST_AGE_S_MAX,
-            "from the future": tap.shown_s > self._plant.now_s + 2,
+            "too old": is_old and (value != "off" or has_waited),
+            "from the future": value != "off" and tap.shown_s > self._plant.now_s + 2,
             "forced": value != "off" and judge.oracle.demands.force is not None,
             "outdated": value != "off" and tap.changes != judge.changes,
         }
@@ -253,7 +260,9 @@ class Model:
 
         # The design leaves open which other changes make a new revision, and a step of the clock hides the age.
         is_unchanged = is_current and judge.page is not None and judge.page.revision == tap.request.revision
-        if not reason and tap.steps == self._steps and (value == "off" or is_unchanged):
+        is_timely = not is_old and tap.steps == self._steps
+        is_known_new = self._plant.now_s - self._passed_s <= _REQUEST_AGE_S_MAX
+        if not reason and (is_timely or is_known_new if value == "off" else is_timely and is_unchanged):
             assert is_accepted, f"{tap.request} was refused without a reason"
 
         if is_accepted:

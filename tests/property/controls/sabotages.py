@@ -39,6 +39,7 @@ SABOTAGES = {
     # Requests
     "old-requests-count": _replace(1, _REFUSAL, "age_s > AGE_MAX_S"),
     "future-requests-count": _replace(1, _REFUSAL, "age_s < -_CLOCK_SKEW_MAX_S"),
+    "a-fast-clock-refuses-off": _replace(6, _REFUSAL, "waited_s <= AGE_MAX_S"),
     "revisions-are-ignored": _replace(0, _REFUSAL, "request.revision != target.record.revision"),
     "force-refuses-nothing": _replace(2, _REFUSAL, "target.demands.forces"),
     "off-can-be-refused": _replace(1, _REFUSAL, "request.value == OFF"),
