@@ -1,4 +1,4 @@
-"""Find the problems of a cluster's hosts: one that is away, a cut link, and a lack of contact with the CA.
+"""Find the problems of a cluster's hosts: one that is away, a cut link, a wrong clock, and no contact with the CA.
 
 Each has the same key from every host, so that it keeps its alarm when another host takes the alarms over.
 """
@@ -14,7 +14,7 @@ from edgewater.text.units import format_duration
 from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 from stream_jobs.shared_status.records import ROSTER_WINDOW_S
 
-from .host_view import HostState, HostView
+from .host_view import ClockOffset, HostState, HostView
 from .observation import StackObservation
 
 __all__ = ["add_host_problems"]
@@ -23,6 +23,7 @@ _LINK_GRACE_S = 10.0
 """A link counts as cut only if its other end is still heard this much later, and has had this long to accept it."""
 _CA_GRACE_S = 35.0
 """A host asks the CA every 10 s."""
+_CLOCK_DIFFERENCE_MAX_S = 2.0
 _FIRST_HOST_ONLY = "the console, the CA (enrolling, renewing and revoking), deployments, backups and the local agent"
 
 
@@ -49,6 +50,7 @@ def add_host_problems(observation: StackObservation, conditions: list[Condition]
         *(_describe_absence(host, observation.at_s) for host in away),
         *links,
         *_find_ca_problems(observation, links),
+        *_find_wrong_clocks(hosts),
         *(condition for condition in conditions if not is_explained(condition)),
     ]
 
@@ -116,6 +118,39 @@ def _is_link_cut(observation: StackObservation, target: HostView, since_s: float
             return False
         return broker.at > max(since_s, broker.started_at or 0.0) + _LINK_GRACE_S
     return (target.heard_at or 0.0) > since_s + _LINK_GRACE_S
+
+
+def _find_wrong_clocks(hosts: Iterable[HostView]) -> Iterator[Condition]:
+    """Compare the hosts with each other, because the log's clock may be the wrong one. It only decides a tie."""
+    running = {host.name: host for host in hosts if not host.state.is_away}
+    offsets = {name: offset for name, host in running.items() if (offset := _measure_clock(host)) is not None}
+
+    def list_differing(name: str) -> list[str]:
+        return [other for other in offsets if _measure_gap_s(offsets[name], offsets[other]) > _CLOCK_DIFFERENCE_MAX_S]
+
+    if not offsets:
+        return
+    reference = min(offsets, key=lambda name: (len(list_differing(name)), abs(offsets[name].low_s)))
+    for name in list_differing(reference):
+        gap = format_duration(_measure_gap_s(offsets[name], offsets[reference]))
+        direction = "behind" if offsets[name].low_s > offsets[reference].low_s else "ahead of"
+        text = (
+            f"has a clock that is {gap} {direction} that of host {reference}, so readings may get wrong times, and "
+            "controls may refuse every value but Off; synchronize the clocks of all hosts, for example with chrony"
+        )
+        yield _make_problem(running[name], text, "clock", None)
+
+
+def _measure_clock(host: HostView) -> ClockOffset | None:
+    offsets = [item.clock_offset for item in host.services.values() if item.is_alive and item.clock_offset is not None]
+    if not offsets:
+        return None
+    return ClockOffset(min(offset.low_s for offset in offsets), max(offset.high_s for offset in offsets))
+
+
+def _measure_gap_s(first: ClockOffset, second: ClockOffset) -> float:
+    """Return the difference that two clocks have had throughout. It is negative if they may have agreed."""
+    return max(first.low_s - second.high_s, second.low_s - first.high_s)
 
 
 def _find_ca_problems(observation: StackObservation, links: Iterable[Condition]) -> Iterator[Condition]:

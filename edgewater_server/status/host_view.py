@@ -9,16 +9,24 @@ from typing import NamedTuple
 from edgewater.status.base import Status
 from stream_jobs.cluster.hosts import FIRST_HOST, Cluster, Host
 
-__all__ = ["TAKEOVER_S", "HostState", "HostView", "Membership", "RemoteService"]
+__all__ = ["TAKEOVER_S", "ClockOffset", "HostState", "HostView", "Membership", "RemoteService"]
 
 TAKEOVER_S = 60.0
 """The time that the other hosts get to take over the work of one that has gone, and its agents to move to them."""
+
+
+class ClockOffset(NamedTuple):
+    """The least and the most by which the log's clock has recently been ahead of another."""
+
+    low_s: float
+    high_s: float
 
 
 class RemoteService(NamedTuple):
     """A process that publishes its status to the log. The times in `status` are by the reader's clock.
 
     `is_replaced` says that it has ended and that other services do its work. `name` is its own, without `~2`.
+    `clock_offset` is None for a process that has only just started.
     """
 
     instance: str
@@ -32,6 +40,7 @@ class RemoteService(NamedTuple):
     stack_id: str
     cluster_host: str = ""
     release: str = ""
+    clock_offset: ClockOffset | None = None
 
 
 class Membership(NamedTuple):

@@ -9,6 +9,7 @@ All times are the log's, unless a name says otherwise.
 
 from __future__ import annotations
 
+import bisect
 from collections import defaultdict
 from dataclasses import dataclass
 
@@ -19,12 +20,35 @@ from stream_jobs.shared_status import records
 from stream_jobs.shared_status.records import StatusRecord
 
 from .coverage import is_replaced
-from .host_view import RemoteService
+from .host_view import ClockOffset, RemoteService
 
 __all__ = ["DOWN_AFTER_S", "REPLACED_S", "RemoteServices"]
 
 DOWN_AFTER_S = 5 * records.HEARTBEAT_S
 REPLACED_S = 3 * records.ROSTER_INTERVAL_S
+_CLOCK_WINDOW_S = 10.0
+
+
+class _ClockHistory:
+    """The offsets that a process has reported in its last _CLOCK_WINDOW_S, and the one before. They are by uptime."""
+
+    def __init__(self) -> None:
+        self._samples: list[tuple[float, float]] = []
+
+    def add(self, record: StatusRecord) -> None:
+        sample = record.uptime_s, record.clock_offset_s
+        if sample not in self._samples:
+            bisect.insort(self._samples, sample)
+        while self._covers_window(first=1):
+            del self._samples[0]
+
+    def _covers_window(self, first: int) -> bool:
+        uptimes_s = [uptime_s for uptime_s, _ in self._samples[first:]]
+        return bool(uptimes_s) and uptimes_s[-1] - uptimes_s[0] >= _CLOCK_WINDOW_S
+
+    def summarize(self) -> ClockOffset | None:
+        offsets_s = [offset_s for _, offset_s in self._samples]
+        return ClockOffset(min(offsets_s), max(offsets_s)) if self._covers_window(first=0) else None
 
 
 @dataclass(slots=True)
@@ -32,6 +56,7 @@ class _Process:
     record: StatusRecord
     heard_s: float
     started_s: float
+    clock: _ClockHistory
     _status: Status | None = None
 
     @property
@@ -59,8 +84,10 @@ class RemoteServices:
     def add_status(self, record: StatusRecord, append_time_s: float) -> None:
         """Apply a STATUS record. The two partitions may be read in any order."""
         known = self._processes.get(record.instance)
+        clock = _ClockHistory() if known is None else known.clock
+        clock.add(record)
         if known is None or known.heard_s <= append_time_s or known.record.uptime_s < record.uptime_s:
-            self._processes[record.instance] = _Process(record, append_time_s, append_time_s - record.uptime_s)
+            self._processes[record.instance] = _Process(record, append_time_s, append_time_s - record.uptime_s, clock)
 
     def forget(self, instance: str) -> None:
         """Stop listing a process, except while it is alive."""
@@ -110,6 +137,7 @@ class RemoteServices:
                         record.stack_id,
                         record.cluster_host,
                         record.release,
+                        process.clock.summarize(),
                     )
                 )
             services |= {name + (f"~{index + 1}" if index else ""): service for index, service in enumerate(listed)}
