@@ -32,8 +32,10 @@ from edgewater_server.alarms.silence.ingest_status import (
     list_mapping_outages,
     measure_audible_s,
 )
+from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
+from stream_jobs.presence.tracked_device import is_decommissioned
 
 from .audiences import choose_for_outage, list_excluded
 from .occurrence import NOT_EXPECTED, NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
@@ -57,7 +59,7 @@ class _Tracked(msgspec.Struct):
     """A problem that one rule follows.
 
     `noticed_s` is a steady time, and `since` the wall time of its start. `alarm` is the device and the reading of
-    the alarm that announces it, once there is one.
+    the alarm that announces it, once there is one. `is_shared` says that the problem was seen in a cluster's status.
     """
 
     rule: str
@@ -69,6 +71,7 @@ class _Tracked(msgspec.Struct):
     began_s: float
     since: datetime
     alarm: tuple[str, str] | None = None
+    is_shared: bool = False
 
     @property
     def family(self) -> str:
@@ -101,6 +104,9 @@ class _Stack:
         self._control_audience = control_audience
         self.excluded = list_excluded(rules)
         self._listing = document["problems"]
+        self._at_s = document["at"]
+        self._parts = {process["name"] for process in document["processes"]}
+        self.is_shared = "gaps" in document
         self._is_list_complete = document["devices"]["known"] <= len(document["devices"]["devices"])
         self._device_details = device_details
         self._silence_rules = [rule for rule in rules.alarms.values() if rule.kind == RuleKind.NO_DATA]
@@ -170,7 +176,10 @@ class _Stack:
         if not tracked.key.startswith("device:"):
             return True
 
-        if (device := self.devices.get(tracked.device)) is None:
+        device = self.devices.get(tracked.device)
+        if tracked.is_silence and tracked.is_shared and tracked.part not in self._parts:
+            return self._has_silence_ended(tracked, device)
+        if device is None:
             return self._is_list_complete and not self._disconnected
         if device["ended"]:
             return True  # A device that has shut down cleanly has no problems.
@@ -178,6 +187,13 @@ class _Stack:
             # A bridge that has just started does not call any device silent yet.
             return abs(device["seen_at"] - tracked.since.timestamp()) > 1
         return not (device["silent"] or self._disconnected)
+
+    def _has_silence_ended(self, tracked: _Tracked, device: DevicePresence | None) -> bool:
+        """Judge a device whose last sighting has gone with a lost or retired host. Others may know an older one."""
+        since_s = tracked.since.timestamp()
+        if device is not None and (device["ended"] or device["seen_at"] > since_s + 1):
+            return True
+        return is_decommissioned((self._at_s - since_s) * 1e6, 0)
 
 
 class ProblemEvaluator:
@@ -234,6 +250,8 @@ class ProblemEvaluator:
                 followed[key].part = problem.part
             elif stack.explain_unwatched(rule, problem.device, is_silence=is_silence) is None:
                 followed[key] = self._start_tracking(rule, problem)
+            if key in followed:
+                followed[key].is_shared = stack.is_shared
 
         ends = {}
         for tracked in [*followed.values()]:

@@ -64,8 +64,8 @@ def select_hosts(
     hosts.append(_describe_own_host(local, membership, own_services))
     hosts.sort(key=lambda host: (not host.is_first, host.name))
 
-    away = {host.name for host in hosts if host.state.is_away}
-    local = _qualify_files(local, cluster.own_name, own_services, away)
+    running = {host.name for host in hosts if not host.state.is_away}
+    local = _qualify_files(local, cluster.own_name, own_services, running)
     remote = {name: item for host in hosts if not host.is_own for name, item in _select_present(host).items()}
 
     # Of a retired host nothing remains. One that has only just joined may be missing from this host's list.
@@ -76,7 +76,7 @@ def select_hosts(
                 names = (f"{service.name}~{number}" if number > 1 else service.name for number in itertools.count(1))
                 remote[next(name for name in names if name not in remote and name not in local.files)] = service
 
-    remote = {name: item._replace(status=_drop_brokers(item.status, away)) for name, item in remote.items()}
+    remote = {name: item._replace(status=_drop_brokers(item.status, running)) for name, item in remote.items()}
     return HostSelection(dataclasses.replace(local, hosts=tuple(hosts)), remote, problem)
 
 
@@ -137,12 +137,12 @@ def _describe_own_host(
 
 
 def _qualify_files(
-    local: StackObservation, own_name: str, own_services: Collection[RemoteService], away: Collection[str]
+    local: StackObservation, own_name: str, own_services: Collection[RemoteService], running: Collection[str]
 ) -> StackObservation:
     """Rename the files of this host's services. The topic has the devices of those that it shows as alive."""
     shared = {service.name for service in own_services if service.is_alive}
     names = {}
-    for name in local.files if own_name not in away else ():
+    for name in local.files if own_name in running else ():
         if not name.endswith(DEVICES_SUFFIX):
             names[name] = qualify_name(name, own_name)
         elif qualify_name(name.removesuffix(DEVICES_SUFFIX), own_name) not in shared:
@@ -151,7 +151,7 @@ def _qualify_files(
     def rename(values: Mapping[str, T]) -> dict[str, T]:
         return {names[name]: value for name, value in values.items() if name in names}
 
-    files = {name: _drop_brokers(status, away) for name, status in rename(local.files).items()}
+    files = {name: _drop_brokers(status, running) for name, status in rename(local.files).items()}
     return dataclasses.replace(local, files=files, alive=rename(local.alive), memory_bytes=rename(local.memory_bytes))
 
 
@@ -186,7 +186,9 @@ def _select_present(host: HostView) -> dict[str, RemoteService]:
     }
 
 
-def _drop_brokers(status: Status, away: Collection[str]) -> Status:
+def _drop_brokers(status: Status, running: Collection[str]) -> Status:
+    """Keep only the brokers of `running` hosts. Another host may not have learned yet that one was retired."""
     if not isinstance(status, BridgeStatus):
         return status
-    return msgspec.structs.replace(status, brokers=[item for item in status.brokers if item.get("host") not in away])
+    brokers = [item for item in status.brokers if not item.get("host") or item.get("host") in running]
+    return msgspec.structs.replace(status, brokers=brokers)

@@ -1,5 +1,7 @@
 """Remember the devices that a cluster has listed, because bridges that restart without their files forget them.
 
+A retired host takes its list with it too. After the last one, a device is remembered until the first host lists it.
+
 A device is dropped when it shuts down cleanly, when it is not expected, or when it is unlisted and was last seen a week
 ago.
 
@@ -36,15 +38,21 @@ class KnownDevices:
         self._stored = self._devices
 
     def add_unlisted(
-        self, listed: Mapping[str, DevicePresence], now_s: float, device_details: DeviceDetails
+        self, listed: Mapping[str, DevicePresence], now_s: float, device_details: DeviceDetails, *, is_shared: bool
     ) -> dict[str, DevicePresence]:
-        """Remember the complete list `listed`, and return it with the remembered devices that it lacks."""
+        """Remember the complete list `listed`, and return it with the remembered devices that it lacks.
+
+        Only a cluster's list `is_shared`. Any other is kept in files, so its devices need not be remembered.
+        """
         devices = {
             name: item
             for name, item in self._devices.items()
             if not is_decommissioned((now_s - item["seen_at"]) * 1e6, item["usual_s"] * 1e6)
         }
-        devices.update(listed)
+        if is_shared:
+            devices.update(listed)
+        else:
+            devices = {name: item for name, item in devices.items() if name not in listed}
         self._devices = {
             name: item for name, item in devices.items() if not (item["ended"] or may_be_silent(device_details(name)))
         }

@@ -150,8 +150,9 @@ class NoDataEvaluator:
         devices = {item["device"]: item for item in document["devices"]["devices"]}
         # A device that is missing from an incomplete list may still be online.
         is_complete = listening.period is not None and document["devices"]["known"] <= len(devices)
-        if is_complete and "gaps" in document:  # Only a cluster's status has this key.
-            devices = self._known.add_unlisted(devices, now.wall_s, device_details)
+        if is_complete:
+            is_shared = "gaps" in document  # Only a cluster's status has this key.
+            devices = self._known.add_unlisted(devices, now.wall_s, device_details, is_shared=is_shared)
         self._update_seen(devices)
         listening.update_mappings(document, devices.values(), is_complete)
 
