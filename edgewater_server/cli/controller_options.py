@@ -94,11 +94,18 @@ def connect(arguments: argparse.Namespace) -> ControllerClient:
     from edgewater.cli.login_folder import get_login_folder
     from edgewater.system.processes.own_command import edgewater_command
     from edgewater_server.controller.client import find_controller
+    from stream_jobs.cluster.hosts import require_first_host
 
-    client = find_controller(arguments.dir or DIRECTORY_DEFAULT)
+    directory = arguments.dir or DIRECTORY_DEFAULT
+    try:
+        client = find_controller(directory)
+    except StopError:
+        require_first_host(directory)  # The `up` of a further host has no controller, however it is started.
+        raise
     if client.identity != get_login_folder():
         return client
     if arguments.dir:
+        require_first_host(directory)
         raise StopError(f"no controller runs in {arguments.dir}; check the path, or omit --dir to use your login")
     # The CA's client belongs to the agent, which the server's packages do not import.
     if subprocess.run(edgewater_command("login"), stdout=subprocess.DEVNULL, check=False).returncode != 0:
