@@ -63,7 +63,7 @@ def edit(cluster: HostCluster) -> None:
 
 
 def upgrade(cluster: HostCluster) -> None:
-    """Restart the hosts in the order of an upgrade. No earlier release can be a host."""
+    """Restart the hosts in the order of an upgrade."""
     for host in reversed(HOSTS):
         cluster.stop(host)
         cluster.start(host)
