@@ -27,6 +27,8 @@ from .uploads import FILES_MAX, UploadFolders
 __all__ = ["ImportManager"]
 
 IDLE_S = 3600.0
+_IDLE_CHECKS = 60
+"""How often in IDLE_S a file is checked for being unused."""
 _WRITE_BUFFER_BYTES = 1 << 20
 
 
@@ -47,6 +49,11 @@ class ImportManager:
         self._files: dict[str, UploadedFile] = {}
         weakref.finalize(self, _stop_all, self._files)
 
+    @property
+    def has_files(self) -> bool:
+        """Whether a file is being uploaded or imported, or its preview or result is kept for the page."""
+        return bool(self._files)
+
     # -- steps -------------------------------------------------------------------------------------------------
 
     def create_upload(self, body: bytes) -> str:
@@ -58,7 +65,7 @@ class ImportManager:
         self._files[identifier] = UploadedFile(
             self._uploads.allocate(file.name, file.size, pending_bytes), file.name, file.size
         )
-        asyncio.get_running_loop().call_later(IDLE_S + 1, self._remove_idle_files)
+        self._schedule_idle_check(identifier)
         return identifier
 
     async def receive_upload(self, identifier: str, chunks: AsyncIterator[bytes]) -> None:
@@ -118,6 +125,14 @@ class ImportManager:
             raise RejectError("the upload has expired; choose it again")
         file.used_s = time.monotonic()
         return file
+
+    def _schedule_idle_check(self, identifier: str) -> None:
+        asyncio.get_running_loop().call_later(IDLE_S / _IDLE_CHECKS, self._check_idle, identifier)
+
+    def _check_idle(self, identifier: str) -> None:
+        self._remove_idle_files()
+        if identifier in self._files:
+            self._schedule_idle_check(identifier)
 
     def _remove_idle_files(self) -> None:
         for identifier, file in list(self._files.items()):
