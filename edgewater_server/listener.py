@@ -1,15 +1,29 @@
-"""Open the listening socket of the console or the gateway, or take over the one that `edgewater up` opened for it."""
+"""Open the listening socket of the console or the gateway, or take over the one that `edgewater up` opened for it.
+
+A service of `up` can also hand the socket to the small process that waits for its next client (see `on_demand.py`).
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import socket
+from collections.abc import Sequence
+from typing import NoReturn
 
 from edgewater.system.network.listen_addresses import listen_error
 
-__all__ = ["LISTENER_VARIABLE", "open_listener", "take_inherited_listener"]
+__all__ = [
+    "LISTENER_VARIABLE",
+    "WAIT_COMMAND_VARIABLE",
+    "exec_with_listener",
+    "open_listener",
+    "read_wait_command",
+    "take_inherited_listener",
+]
 
 LISTENER_VARIABLE = "EDGEWATER_LISTENER_FD"
+WAIT_COMMAND_VARIABLE = "EDGEWATER_WAIT_COMMAND"
 _BACKLOG = 2048
 """The same as uvicorn's. Clients wait in this queue while the service starts."""
 
@@ -34,3 +48,16 @@ def take_inherited_listener() -> socket.socket | None:
     listener = socket.socket(fileno=int(descriptor))
     listener.set_inheritable(False)
     return listener
+
+
+def read_wait_command() -> list[str] | None:
+    """Return the command that waits for a client and then starts this service again, if `up` has provided one."""
+    command = os.environ.get(WAIT_COMMAND_VARIABLE)
+    return None if command is None else json.loads(command)
+
+
+def exec_with_listener(command: Sequence[str], listener: socket.socket) -> NoReturn:
+    """Replace this process with `command`. The port stays open, and clients wait in its queue."""
+    listener.set_inheritable(True)
+    environment = {**os.environ, LISTENER_VARIABLE: str(listener.fileno())}
+    os.execve(command[0], list(command), environment)  # noqa: S606 - the command comes from `edgewater up`

@@ -113,6 +113,7 @@ class ConsoleApp:
         self._pages = ConsolePages()
         self._devices = DeviceListCache(watch.directory)
         self._imports = ImportManager(watch.directory)
+        self._arrow_api = ArrowApi(self._get_lake)
         self._lake: Lake | None = None
         self._commits: Commits | None = None
         self._lock = threading.Lock()
@@ -150,7 +151,7 @@ class ConsoleApp:
             Route("/api/csv", self._post_csv_query, methods=["POST"]),
             Route("/api/xlsx", self._post_excel_query, methods=["POST"]),
             Route("/api/download", self._get_download),
-            Route("/api/arrow", ArrowApi(self._get_lake), methods=["POST"]),
+            Route("/api/arrow", self._arrow_api, methods=["POST"]),
             *build_monitoring_routes(self._poller, self._devices, self.get_snapshot),
             *(
                 Route(path, partial(self._serve_dashboard_request, handler), methods=[method])
@@ -168,6 +169,11 @@ class ConsoleApp:
         handlers: Any = {EdgewaterError: _build_error_response}
         router = Starlette(routes=self.routes, exception_handlers=handlers)
         self.app = SecurityMiddleware(LimitedViewerMiddleware(router, self._visible))
+
+    @property
+    def has_pending_work(self) -> bool:
+        """Whether a client would lose something if the process ended now: an upload, an import or a snapshot."""
+        return self._imports.has_files or self._arrow_api.has_snapshots
 
     def get_snapshot(self) -> InternalSnapshot:
         """Return the lake's latest snapshot. Raise StopError if there is no lake or nothing has been written yet."""

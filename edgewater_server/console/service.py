@@ -4,6 +4,9 @@ As long as there is no user, it listens only on this machine, whatever `host` sa
 TLS, unless it has trusted proxies, which then end TLS. The PostgreSQL port, if there is one, is at the same address
 and always does its own TLS.
 
+Under `up`, a console that nobody uses turns into the small process that waits for the next client. It stays while it
+has a connection, an uploaded file or a client's snapshot, and if it shares its status through the log.
+
 Guarantees: the console's only state of its own is the sessions of browsers.
 
 Limits: the out-of-memory killer picks it before the services that carry rows. Only the processes of its SQL and imports
@@ -15,12 +18,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import socket
 from collections.abc import Callable
 from pathlib import Path
 
 from edgewater.status.services import ConsoleStatus
-from edgewater.status.status_file import StatusFile
+from edgewater.status.status_file import StatusFile, get_status_sink
 from edgewater.system.network.listen_addresses import client_host, format_host_port, is_loopback
 from edgewater.system.processes.priority import child_priority
 from edgewater.system.processes.stop_signals import handle_stop_signals_in_loop
@@ -32,15 +36,18 @@ from edgewater_server.console.monitoring.status_poller import POLL_INTERVAL_S, S
 from edgewater_server.console.sql.postgres_port import open_postgres_listener, serve_postgres
 from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import ConsoleUsers, has_users
-from edgewater_server.listener import open_listener, take_inherited_listener
+from edgewater_server.listener import exec_with_listener, open_listener, read_wait_command, take_inherited_listener
 from edgewater_server.web_server import WebServer
 from lake.query.confined.landlock import explain_missing_landlock
 from lake.query.connection_cache import start_closing_idle_databases
 
 from .app import ConsoleApp
 from .map_tiles import parse_map_tiles
+from .watched_listener import WatchedListener
 
 __all__ = ["run_console"]
+
+_log = logging.getLogger("edgewater.console")
 
 _OOM_SCORE_ADJUSTMENT = "500"
 _SHUTDOWN_TIMEOUT_S = 2
@@ -65,27 +72,39 @@ def run_console(
         Path("/proc/self/oom_score_adj").write_text(_OOM_SCORE_ADJUSTMENT)
     child_priority.is_low = True
     start_closing_idle_databases()
+
+    inherited = take_inherited_listener()
+    # The waiting process cannot write to the log, so other hosts would miss a console that shares its status.
+    wait_command = read_wait_command() if get_status_sink() is None else None
     if not has_users(directory) and not is_loopback(host):
         host = LOOPBACK_NAMES[0]
+        # The last user was removed after `up` had started. The socket and the waiting status have the old address.
+        if inherited is not None:
+            inherited.close()
+        inherited = wait_command = None
+
     postgres_port = settings.postgres_port
     with (
-        take_inherited_listener() or open_listener(host, port) as listener,
+        WatchedListener(inherited or open_listener(host, port)) as listener,
         open_postgres_listener(host, postgres_port) if postgres_port else contextlib.nullcontext() as postgres_listener,
     ):
-        serving = _serve(directory, host, listener, postgres_listener, run_dir, ready, proxy, settings, timezone)
+        serving = _serve(
+            directory, host, listener, postgres_listener, run_dir, ready, proxy, settings, timezone, wait_command
+        )
         return asyncio.run(serving)
 
 
 async def _serve(
     directory: Path,
     host: str,
-    listener: socket.socket,
+    listener: WatchedListener,
     postgres_listener: socket.socket | None,
     run_dir: Path | None,
     ready: Callable[[str], None],
     proxy: ProxyConfig,
     settings: ConsoleSettings,
     timezone: str | None,
+    wait_command: list[str] | None,
 ) -> int:
     poller = StatusPoller(directory)
     console = ConsoleApp(poller, timezone, parse_map_tiles(settings))
@@ -140,6 +159,13 @@ async def _serve(
                 await asyncio.to_thread(remote.refresh)
                 if is_https:
                     console.app.names = remote.names
+
+            if server.server_state.connections:
+                listener.mark_used()
+            elif wait_command and listener.is_unused and not (console.has_pending_work or server.should_exit):
+                # Nothing is awaited from the check on, so no client can be accepted in between.
+                _log.info("the console is unused, so it frees its memory until the next client connects")
+                exec_with_listener(wait_command, listener)
             await asyncio.wait([serving], timeout=POLL_INTERVAL_S)
     await asyncio.gather(serving, lake_polls)
     return 0

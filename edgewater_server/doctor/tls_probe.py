@@ -23,6 +23,8 @@ _API_VERSIONS = struct.pack(">ihhih", 10, 18, 0, 7, -1)
 _POSTGRES_SSL_REQUEST = struct.pack(">ii", 8, 80877103)
 _POSTGRES_STARTUP = struct.pack(">ihh", 31, 3, 0) + b"user\0edgewater-doctor\0\0"
 _POSTGRES_REPLY_BYTES_MAX = 1000
+_CONSOLE_START_S = 30.0
+"""An unused console starts only when the probe connects, which takes many seconds on a small machine."""
 
 
 def _anonymous_context() -> ssl.SSLContext:
@@ -33,14 +35,14 @@ def _anonymous_context() -> ssl.SSLContext:
     return context
 
 
-def speaks_tls(host: str, port: int) -> bool | None:
+def speaks_tls(host: str, port: int, handshake_timeout_s: float) -> bool | None:
     """Return whether the server responds with TLS, even if only to reject the client, or None if it is unreachable."""
     try:
         plain = socket.create_connection((host, port), timeout=RESPONSE_TIMEOUT_S)
     except OSError:
         return None
     try:
-        start_tls(plain, _anonymous_context(), host, RESPONSE_TIMEOUT_S).close()
+        start_tls(plain, _anonymous_context(), host, handshake_timeout_s).close()
     except ssl.SSLError as error:
         # A TLS server rejects a client with an alert. Any other error means that the server does not use TLS.
         return "ALERT" in (error.reason or "")
@@ -98,7 +100,8 @@ def probe_server(
     if seems_plain and (probed := _probe_access(server, host, port, tls=False)).admits:
         return probed
 
-    tls = _postgres_requires_tls(host, port) if kind == "postgres" else speaks_tls(host, port)
+    timeout_s = _CONSOLE_START_S if part == "console" else RESPONSE_TIMEOUT_S
+    tls = _postgres_requires_tls(host, port) if kind == "postgres" else speaks_tls(host, port, timeout_s)
     if tls is None:
         return replace(server, words="does not answer")
     return _probe_access(server, host, port, tls=tls)

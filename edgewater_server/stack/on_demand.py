@@ -1,5 +1,7 @@
 """Start a service of `edgewater up` when its first client connects, so that an unused one costs almost nothing.
 
+Each of its processes also gets the command that waits for a client, so that it can go back to waiting.
+
 Guarantees: the port accepts connections from the start. Only the first process waits for a client. After an exit the
 service itself is started at once, so one that cannot run is reported like any other.
 """
@@ -15,19 +17,21 @@ from edgewater.errors import StopError
 from edgewater.status.base import Status
 from edgewater.status.status_file import StatusFile
 from edgewater.system.network.listen_addresses import is_loopback
-from edgewater_server.listener import LISTENER_VARIABLE, open_listener
+from edgewater_server.listener import LISTENER_VARIABLE, WAIT_COMMAND_VARIABLE, open_listener
 from edgewater_server.supervisor import Service, Supervisor
 
 __all__ = ["start_on_demand"]
 
-_STANDBY = Path(__file__).with_name("standby.py")
+_WAIT_FOR_CLIENT = Path(__file__).with_name("wait_for_client.py")
 
 
 def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: int, status: Status) -> None:
-    """Listen at `host:port` for `service`, whose status file holds `status` until it starts.
+    """Listen at `host:port` for `service`, whose status file holds `status` while it waits for a client.
 
     A service for other machines starts at once, so that problems with its certificate show when `up` starts.
     """
+    wait_command = _build_wait_command(supervisor.run_dir, service, status)
+    service.environment = {**service.environment, WAIT_COMMAND_VARIABLE: json.dumps(wait_command)}
     try:
         listener = open_listener(host, port) if is_loopback(host) else None
     except StopError:
@@ -35,19 +39,21 @@ def start_on_demand(supervisor: Supervisor, service: Service, host: str, port: i
     if listener is None:
         supervisor.start(service)
         return
-    status_path = os.path.realpath(str(StatusFile(supervisor.run_dir, service.name).path))
-    document = status.to_document() | {"name": service.name}
-    del document["pid"], document["at"]  # The standby process adds its own.
-    fields = json.dumps(document)
 
     command = service.command
     environment = service.environment
     with listener:
-        descriptor = listener.fileno()
-        service.command = (sys.executable, "-I", "-S", str(_STANDBY), str(descriptor), status_path, fields, *command)
-        service.environment = {**environment, LISTENER_VARIABLE: str(descriptor)}
-        service.pass_fds = (descriptor,)
+        service.command = wait_command
+        service.environment = {**environment, LISTENER_VARIABLE: str(listener.fileno())}
+        service.pass_fds = (listener.fileno(),)
         supervisor.start(service)
     service.command = command
     service.environment = environment
     service.pass_fds = ()
+
+
+def _build_wait_command(run_dir: Path, service: Service, status: Status) -> tuple[str, ...]:
+    status_path = os.path.realpath(str(StatusFile(run_dir, service.name).path))
+    document = status.to_document() | {"name": service.name}
+    del document["pid"], document["at"]  # The waiting process adds its own.
+    return (sys.executable, "-I", "-S", str(_WAIT_FOR_CLIENT), status_path, json.dumps(document), *service.command)

@@ -42,6 +42,11 @@ class ArrowApi:
         self._snapshots = KeptSnapshots()
         self._slots = asyncio.Semaphore(CONCURRENT_COMMANDS_MAX)
 
+    @property
+    def has_snapshots(self) -> bool:
+        """Whether a client may still ask for a snapshot that it has taken."""
+        return self._snapshots.has_any(time.monotonic())
+
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Handle one request."""
         response = _Response()

@@ -62,6 +62,11 @@ class KeptSnapshots:
             )
         return entry.snapshot
 
+    def has_any(self, now_s: float) -> bool:
+        """Return True if a snapshot has neither expired nor been released."""
+        with self._lock:
+            return any(entry.expires_s > now_s for entry in self._entries.values())
+
     def release(self, snapshot_ids: Iterable[str]) -> None:
         """Drop snapshots that their client no longer needs."""
         with self._lock:

@@ -1,6 +1,6 @@
 """Stand in for a service until a client connects to its port, then become that service.
 
-    python -I -S standby.py LISTENER_FD STATUS_FILE STATUS_JSON COMMAND...
+    EDGEWATER_LISTENER_FD=3 python -I -S wait_for_client.py STATUS_FILE STATUS_JSON COMMAND...
 
 The service keeps this process's id, and inherits the listening socket with the connection still in its queue. Until
 then this process keeps the service's status file current. It exists to be small, so it imports only built-in modules.
@@ -34,11 +34,11 @@ def _add_process_start(fields: str) -> str:
         return fields  # This system has no /proc.
 
 
-def _main(listener: str, status_path: str, fields: str, *command: str) -> None:
+def _main(status_path: str, fields: str, *command: str) -> None:
     started_at = time.time()
     fields = _add_process_start(fields)
     poll = select.poll()
-    poll.register(int(listener), select.POLLIN)
+    poll.register(int(os.environ["EDGEWATER_LISTENER_FD"]), select.POLLIN)
     _write_status(status_path, fields, started_at)
     has_client = False
     while not has_client:
