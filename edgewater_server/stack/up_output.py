@@ -52,12 +52,15 @@ class UpOutput:
         with contextlib.suppress(OSError), self._log_path.open("a", encoding="utf-8") as log:
             log.write(format_log_line(text))
 
+    def is_quiet(self, now_s: float) -> bool:
+        """Return True if nothing has happened for so long that periodic work may slow down."""
+        return now_s >= self._quiet_at_s
+
     def log_due_alerts(self, now_s: float, *, is_running: bool) -> None:
         if now_s < self._alerts_at_s:
             return
 
-        is_quiet = now_s >= self._quiet_at_s
-        self._alerts_at_s = now_s + (_QUIET_ALERTS_INTERVAL_S if is_quiet else _ALERTS_INTERVAL_S)
+        self._alerts_at_s = now_s + (_QUIET_ALERTS_INTERVAL_S if self.is_quiet(now_s) else _ALERTS_INTERVAL_S)
         for line in self.alerts.poll(now_s, troubles=is_running):
             self.log_event(line)
 

@@ -4,8 +4,8 @@ Guarantees: a marker is appended repeatedly until it shows up in the deduplicati
 tables was truncated, the missing tables are rewritten from memory. A bridge that started after the truncation
 reconstructs them from the markers in the partitions.
 
-Limits: that topic is checked once per TABLE_POLL_INTERVAL_S. The tables are reloaded only if its end offset or last
-record has changed.
+Limits: that topic is checked once per TABLE_POLL_INTERVAL_S, and less often while no message arrives. The tables are
+reloaded only if its end offset or last record has changed.
 """
 
 from __future__ import annotations

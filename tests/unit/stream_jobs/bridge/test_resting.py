@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from edgewater.protocol.topics import LOG_TABLES, hello_topic
+from stream_jobs.bridge.log_writer import QUIET_AFTER_S
 from tests.support.fakes.bridge_harness import BridgeHarness
 
 Sleep = Callable[..., float]
@@ -81,3 +82,25 @@ def test_idle_bridge_reads_the_shard_tables_only_after_an_event(
             harness.log.starts += 1
         sleep()
         assert read.call_args_list[0].args[0] == LOG_TABLES
+
+
+def test_quiet_bridge_asks_the_log_less_often_until_a_message_arrives(harness: BridgeHarness, sleep: Sleep) -> None:
+    bridge, device = harness.bridges[0], harness.devices[0]
+    client = bridge._bridge_log._connections.client
+    quiet_at_s = harness.clock.monotonic_s() + QUIET_AFTER_S
+    while harness.clock.monotonic_s() < quiet_at_s:
+        sleep()
+
+    with mock.patch.object(client, "end", wraps=client.end) as end:
+        assert sum(sleep() for _ in range(30)) == 60
+        assert end.call_args_list.count(mock.call(LOG_TABLES, 0)) == 10
+
+    # A device must not wait for the longer interval.
+    with mock.patch.object(client, "read", wraps=client.read) as read:
+        for _ in range(3):
+            sleep()
+            read.reset_mock()
+            bridge.receive([(hello_topic(device.name), device.connect())])
+            harness.clock.advance(1)
+            sleep()
+            assert read.call_args_list[0].args[0] == LOG_TABLES
