@@ -4,16 +4,19 @@
     python benchmarks/typical_site.py --seconds 3600 --memory-limit-mb 900
     python benchmarks/typical_site.py --history-days 365 --seconds 1800 --memory-limit-mb 900 [--history-folder PATH]
     python benchmarks/typical_site.py --init [--release a9dbad88] [--seconds 60]
+    python benchmarks/typical_site.py --idle [--release cf45a514] [--seconds 60]
     python benchmarks/typical_site.py --quick
 
 A hundred sensors send ten JSON messages a second in all, with QoS 1 and at random times. The project has three jobs,
-two alarm rules and an open dashboard. `--init` runs the unchanged project of `edgewater init` instead. An earlier
-release and the peer get the same load at the same time. The peer is left out unless `influxd` is on the PATH.
+two alarm rules and an open dashboard. `--init` runs the unchanged project of `edgewater init` instead, and `--idle` a
+stack to which nothing is sent. An earlier release and the peer get the same load at the same time. The peer is left
+out unless `influxd` is on the PATH.
 
 As root, each site has an ext4 loop device of its own, whose counters include the journal. A process's writes are only
 the pages that it has dirtied. Memory is the PSS that a site would have alone on the machine. Use `--python` for an
 installation without pandas, which pyarrow would load; a9dbad88 needs amqtt there. Delays are measured last, so that a
-saving that only makes results later shows as such.
+saving that only makes results later shows as such. Each probe is a sensor's second value, because a first one is
+written at once in case it raises an alarm.
 
 With `--history-days`, the site runs alone with that much history, whose charts are opened again and again while the
 alarms are probed (see `support/aged_site_run.py`). Building a year takes minutes, so `--history-folder` keeps it.
@@ -57,12 +60,11 @@ PROCESS_COLUMNS = ("MB", "anonymous MB", "CPU, % of a core", "wake-ups/s", "dirt
 SITE_COLUMNS = ("MB", "largest MB", "CPU, % of a core", "GB a day", "flushes/s", "messages/s")
 
 
-class NewProject:
-    """The project of `edgewater init`, whose only load is its own function."""
+class IdleStack:
+    """`edgewater up` in an empty folder, with no functions, sensors or visitors."""
 
     def __init__(self, project: Project, cleanup: contextlib.ExitStack) -> None:
         self._project = project
-        project.run("init")
         self.pids = [cleanup.enter_context(project.up())]
 
     def name_processes(self) -> dict[int, str]:
@@ -74,8 +76,22 @@ class NewProject:
         return contextlib.nullcontext()
 
     def check(self) -> None:
-        """Raise AssertionError unless rows have arrived."""
+        """Raise AssertionError if a service has restarted."""
+        restarts = self._project.count_restarts()
+        assert not any(restarts.values()), f"services have restarted: {restarts}"
+
+
+class NewProject(IdleStack):
+    """The project of `edgewater init`, whose only load is its own function."""
+
+    def __init__(self, project: Project, cleanup: contextlib.ExitStack) -> None:
+        project.run("init")
+        super().__init__(project, cleanup)
+
+    def check(self) -> None:
+        """Raise AssertionError unless rows have arrived and no service has restarted."""
         until(lambda: landed_rows(self._project.data / "lake"), what="the function's rows")
+        super().check()
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,9 +120,8 @@ class MeasuredSite:
             self.site = PeerSite(folder, cleanup)
         else:
             source = ROOT if name in (THIS_CODE, SYNCING) else unpacked_release(name)
-            kind = NewProject if arguments.init else EdgewaterSite
             project = Project(folder, arguments.python, source, self.group, sync_before_ack=name == SYNCING)
-            self.site = kind(project, cleanup)
+            self.site = arguments.kind(project, cleanup)
         print(f"{name} runs in {folder}", flush=True)
 
     def _list_pids(self) -> list[int]:
@@ -200,7 +215,14 @@ def print_delays(sites: dict[str, MeasuredSite], probes: int) -> None:
 def parse_arguments() -> argparse.Namespace:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--init", action="store_true", help="run the project of `edgewater init`")
+    parser.set_defaults(kind=EdgewaterSite)
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument(
+        "--init", dest="kind", action="store_const", const=NewProject, help="run `edgewater init`'s project"
+    )
+    kinds.add_argument(
+        "--idle", dest="kind", action="store_const", const=IdleStack, help="run a stack without any load"
+    )
     parser.add_argument("--release", help="the commit that runs beside this code, or with a history instead of it")
     parser.add_argument("--sync-before-ack", action="store_true", help="also run this code with that setting")
     parser.add_argument("--seconds", type=float, default=900, help="how long the costs are measured")
@@ -215,8 +237,8 @@ def parse_arguments() -> argparse.Namespace:
     if parser.parse_args().quick:
         parser.set_defaults(seconds=5, warm_up=10, probes=2)
     arguments = parser.parse_args()
-    if arguments.history_days and (arguments.init or not arguments.memory_limit_mb):
-        parser.error("--history-days needs --memory-limit-mb, and does not go with --init")
+    if arguments.history_days and (arguments.kind is not EdgewaterSite or not arguments.memory_limit_mb):
+        parser.error("--history-days needs --memory-limit-mb, and does not go with --init or --idle")
     return arguments
 
 
@@ -234,7 +256,7 @@ def main() -> None:
         names.append(SYNCING)
     if not shutil.which("influxd"):
         print("the peer is left out (apt-get install influxdb mosquitto)")
-    elif not arguments.init:
+    elif arguments.kind is EdgewaterSite:
         names.append(PEER)
 
     with contextlib.ExitStack() as cleanup:
@@ -248,7 +270,7 @@ def main() -> None:
 
             costs = threads.map(lambda measured: measured.measure(arguments.seconds), sites.values())
             print_costs(dict(zip(sites, costs, strict=True)))
-            if arguments.probes and not arguments.init:
+            if arguments.probes and arguments.kind is EdgewaterSite:
                 print_delays(sites, arguments.probes)
 
         for measured in sites.values():

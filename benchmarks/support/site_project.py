@@ -194,18 +194,27 @@ class EdgewaterSite:
             yield
 
     def measure_delays(self, probes: int) -> dict[str, float]:
-        """Return the mean seconds from publishing a value until each table has it, and until its alarm is sent."""
+        """Return the mean seconds until each table has a steady sensor's value, and until an alarm is sent."""
         tables = ("readings", "fahrenheit", "counted")
         with lake.open(self._project.data / "lake") as opened:
             until(lambda: set(tables) <= set(opened.snapshot().tables), 4 * DEADLINE_S, "the jobs' tables")
-            for table in tables:
-                _list_probes(opened, table)  # The first queries load libraries and the tables' logs.
             devices = [f"probe-{number}" for number in range(probes)]
-            delays = self._probe(lambda table: _list_probes(opened, table), tables, devices, 200, _PROBE_INTERVAL_S)
+            self._introduce(opened, tables, devices)
+            delays = self._probe(lambda table: _list_probes(opened, table, 2), tables, devices, 200, _PROBE_INTERVAL_S)
 
         # Workers write a value at once if it raises an alarm, so these must not hurry the other probes.
         delays["alarm"] = self.measure_alarm_delays(probes)
         return {place: statistics.mean(seconds) for place, seconds in delays.items()}
+
+    def _introduce(self, opened: lake.Lake, tables: tuple[str, ...], devices: list[str]) -> None:
+        """Send each device's first value, which workers write at once because it might raise an alarm."""
+        for device in devices:
+            self._sensors.publish(device, 200)
+
+        def have_all_arrived() -> bool:
+            return all(len(_list_probes(opened, table, 1)) == len(devices) for table in tables)
+
+        until(have_all_arrived, 4 * DEADLINE_S, "the probes' first values")
 
     def measure_alarm_delays(self, probes: int, interval_s: float = _PROBE_INTERVAL_S) -> list[float]:
         """Publish a value that is too hot every `interval_s`, and return the seconds until each alarm was sent."""
@@ -271,8 +280,9 @@ class EdgewaterSite:
         assert not self._browser.errors, f"the dashboard showed errors: {self._browser.errors}"
 
 
-def _list_probes(opened: lake.Lake, table: str) -> list[str]:
-    sql = f"SELECT device FROM {table} WHERE device LIKE 'probe-%'"  # noqa: S608 - a constant
+def _list_probes(opened: lake.Lake, table: str, rows: int) -> list[str]:
+    """Return the probing devices that have at least `rows` rows in the table."""
+    sql = f"SELECT device FROM {table} WHERE device LIKE 'probe-%' GROUP BY device HAVING count(*) >= {rows}"  # noqa: S608 - constants
     return opened.query(sql).arrow()["device"].to_pylist()
 
 
