@@ -28,8 +28,8 @@ class RowCount(NamedTuple):
 
 
 @contextlib.contextmanager
-def watch_row_count(directory: Path) -> Iterator[list[RowCount]]:
-    """Yield a list to which a thread adds the lake's row count every POLL_S, and once more at the end."""
+def watch_row_count(directory: Path, poll_s: float = POLL_S) -> Iterator[list[RowCount]]:
+    """Yield a list to which a thread adds the lake's row count every `poll_s`, and once more at the end."""
     counts: list[RowCount] = []
     stopping = threading.Event()
 
@@ -37,7 +37,7 @@ def watch_row_count(directory: Path) -> Iterator[list[RowCount]]:
         with lake.open(directory) as opened:
             is_last = False
             while not is_last:
-                is_last = stopping.wait(POLL_S)
+                is_last = stopping.wait(poll_s)
                 counts.append(RowCount(count_readings(opened), time.time()))
 
     with ThreadPoolExecutor(1) as executor:

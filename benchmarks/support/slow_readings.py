@@ -1,7 +1,7 @@
-"""Generate the readings of a fleet whose devices each send ten readings once a minute, and check a lake against them.
+"""Generate the readings of a fleet whose devices each send ten readings at an interval, and check a lake against them.
 
-Messages are numbered from 0 in the order of their times, and everything in a message follows from its number. Each
-series has one reading a minute, so `readings_1m` has as many rows as `readings`.
+Messages are numbered from 0 in the order of their times, and everything in a message follows from its number. The
+interval is a minute by default, so that `readings_1m` has as many rows as `readings`.
 """
 
 from __future__ import annotations
@@ -29,12 +29,10 @@ _DAY_MS = 86_400_000
 _EPOCH = 813_000_000_000_000_001
 _MESSAGES_AT_ONCE = 100_000
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
-_SUMS = "SELECT device, {count}::BIGINT, sum(round({value} * 10))::BIGINT FROM {table} GROUP BY device ORDER BY device"
-_CHECKS = {
-    "readings": _SUMS.format(count="count(*)", value="value", table="readings"),
-    "readings_1m": _SUMS.format(count='sum("count")', value='"sum"', table="readings_1m"),
-    "readings_1h": _SUMS.format(count='sum("count")', value='"sum"', table="readings_1h"),
-}
+_SUMS = """SELECT device, {count}::BIGINT, sum(round({value} * 10))::BIGINT FROM {table}
+    WHERE device BETWEEN '{first}' AND '{last}' GROUP BY device ORDER BY device"""
+_MERGED_MESSAGES_MAX = 1_000_000
+"""Merging the minutes and hours of all messages of a long run would take longer than the run."""
 
 Integers = npt.NDArray[np.int64]
 
@@ -48,9 +46,11 @@ def _scramble(numbers: Integers) -> Integers:
 
 @dataclass(frozen=True)
 class SlowFleet:
-    """The devices take turns to send, evenly spread over each minute."""
+    """The devices take turns to send, evenly spread over each interval."""
 
     devices: int
+    interval_ms: int = _MINUTE_MS
+    start_ms: int = _START_MS
 
     @cached_property
     def device_names(self) -> list[str]:
@@ -62,7 +62,7 @@ class SlowFleet:
 
     def compute_times_ms(self, messages: Integers) -> Integers:
         """Return the Unix time of each message."""
-        return _START_MS + messages * _MINUTE_MS // self.devices + _scramble(messages) % 200
+        return self.start_ms + messages * self.interval_ms // self.devices + _scramble(messages) % 200
 
     def compute_values(self, messages: Integers) -> npt.NDArray[np.float64]:
         """Return a row of values for each message. They have one decimal, and follow the time of day with noise."""
@@ -73,7 +73,7 @@ class SlowFleet:
 
     def _build_rows(self, messages: Integers) -> pa.Table:
         """Return the rows that a worker would write to `readings` for these messages."""
-        minute, device = np.divmod(np.repeat(messages, len(NAMES)), self.devices)
+        turn, device = np.divmod(np.repeat(messages, len(NAMES)), self.devices)
         sent_ms = self.compute_times_ms(messages)
         received_ms = sent_ms + 2 + _scramble(sent_ms) % 500
         place = np.tile(np.arange(len(NAMES), dtype=np.int32), len(messages))
@@ -84,7 +84,7 @@ class SlowFleet:
                 "value": self.compute_values(messages).ravel(),
                 "device": self._device_array.take(device).dictionary_encode(),
                 "epoch": _EPOCH + device,
-                "seq": minute + 1,
+                "seq": turn + 1,
                 "row": place,
                 "function": pa.DictionaryArray.from_arrays(np.zeros_like(place), ["sensors"]),
                 "received_at": pa.array(np.repeat(received_ms * 1000, len(NAMES)), _TIMESTAMP),
@@ -105,16 +105,26 @@ class SlowFleet:
             lake.Lake(commits).maintain()
 
     def check(self, directory: Path, messages: int) -> None:
-        """Exit unless readings, minutes and hours have each device's count and sum of the first `messages` messages."""
+        """Exit unless readings, minutes and hours have each device's count and sum of the first `messages` messages.
+
+        In a large lake, the merged minutes and hours are checked only for the first devices, and the partial minutes
+        for all.
+        """
         counts = np.zeros(self.devices, np.int64)
         tenths = np.zeros(self.devices, np.int64)
         for first in range(0, messages, _MESSAGES_AT_ONCE):
             numbers = np.arange(first, min(first + _MESSAGES_AT_ONCE, messages))
             np.add.at(counts, numbers % self.devices, len(NAMES))
             np.add.at(tenths, numbers % self.devices, np.rint(self.compute_values(numbers) * 10).sum(1).astype(int))
-        expected = [self.device_names[:messages], counts[:messages].tolist(), tenths[:messages].tolist()]
 
+        senders = min(self.devices, messages)
+        merged = min(senders, math.ceil(self.devices * _MERGED_MESSAGES_MAX / messages))
+        checks = {"readings": senders, "readings_1m_partials": senders, "readings_1m": merged, "readings_1h": merged}
         with lake.open(directory) as opened:
-            for table, sql in _CHECKS.items():
-                if [column.to_pylist() for column in opened.query(sql).arrow().columns] != expected:
+            for table, devices in checks.items():
+                names = self.device_names[:devices]
+                count, value = ("count(*)", "value") if table == "readings" else ('sum("count")', '"sum"')
+                sql = _SUMS.format(count=count, value=value, table=table, first=names[0], last=names[-1])
+                stored = [column.to_pylist() for column in opened.query(sql).arrow().columns]
+                if stored != [names, counts[:devices].tolist(), tenths[:devices].tolist()]:
                     raise SystemExit(f"WRONG: {table} in {directory.name} differs from the readings that were sent")

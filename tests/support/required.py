@@ -91,6 +91,10 @@ def _nginx_stream() -> str:
     return _nginx() or ("" if NGINX_STREAM_MODULE.exists() else missing)
 
 
+def _victoria_metrics() -> str:
+    return "" if shutil.which("victoria-metrics") else "VictoriaMetrics is missing (apt-get install victoria-metrics)"
+
+
 def _iptables() -> str:
     return "" if shutil.which("iptables") else "iptables is missing (apt-get install iptables)"
 
@@ -256,6 +260,7 @@ _CHECKS: dict[str, Callable[[], str]] = {
     "tc-netem": _traffic_control,
     "tinyproxy": _tinyproxy,
     "two-machines": missing_machines,
+    "victoria-metrics": _victoria_metrics,
 }
 
 

@@ -24,7 +24,7 @@ BENCHMARKS = [
     ("small_devices.py", [], "each is there once"),
     ("steady_fleet.py", ["--idle", "--backlog"], "every message is acknowledged, and each reading is stored once"),
     ("shared_maintenance.py", [], "each lake has the readings that were written"),
-    ("lasting_rate.py", [], "the lake has the readings that were sent"),
+    ("lasting_rate.py", ["--victoria-metrics"], "each program has the readings that were sent, and each alarm came"),
     ("many_bridges.py", [], "each reading is in the lake once"),
     ("stateful_steps.py", [], "each key and each result is there"),
     ("stored_steps.py", [], "each row has its score"),
@@ -86,6 +86,8 @@ def test_quick_benchmark_exits_0_and_reports_correct_results(
 ) -> None:
     if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
+    if script == "lasting_rate.py":
+        requires("victoria-metrics")
     if script == "lived_site.py":
         requires("c-compiler")
     if script == "metered_link.py":
