@@ -15,7 +15,7 @@ The rest of that time's work, such as merging what each worker has left, is show
 A run ends before files have their final size, so it understates compaction, and more so with four workers. Each waits
 for enough files of their own. The last table adds the missing rewrites, which are counted by running the compaction
 plan, at the cost per row of the run's larger merges and its summaries. From that it computes the rate at which the
-leader would use its default share of a core. That is cautious, because a throttled worker merges more files at once,
+leader would use a whole core. That is cautious, because a worker that is behind merges more files at once,
 and it is best near `--rate`, because some costs are per file. `lasting_rate.py` tries a rate with real workers.
 
 The exit status is 1 unless each lake's readings, minutes and hours agree with what was written.
@@ -54,7 +54,6 @@ from lake.doctor.minute_advice import count_bytes
 from lake.maintenance.scheduler import MaintenancePolicy
 from lake.maintenance.summary_writer import ROWS_MIN as SUMMARY_ROWS_MIN
 from lake.snapshots.progress import SLOTS
-from stream_jobs.worker.settings import WorkerSettings
 from tests.support.processes import ROOT
 from tests.support.services.released import released_environment
 from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
@@ -302,7 +301,6 @@ def print_profile(outcomes: Mapping[str, Sequence[Outcome]]) -> None:
 
 def print_full_cycle(outcomes: Mapping[str, Sequence[Outcome]], workload: Workload) -> None:
     """Print the cost of a reading until its files have their final size, and the rates that follow from it."""
-    share = WorkerSettings().maintenance_share
     rows = []
     for name, runs in outcomes.items():
         processes = average_by_process(run.cpu_s for run in runs)
@@ -314,9 +312,9 @@ def print_full_cycle(outcomes: Mapping[str, Sequence[Outcome]], workload: Worklo
 
         costs_s = (measured_s, measured_s + missing_s, leader_s, undivided_s, processes[0][HOURS])
         costs_us = [cost_s / workload.readings * 1e6 for cost_s in costs_s]
-        rows.append([name, *costs_us, share * workload.readings / leader_s])
+        rows.append([name, *costs_us, workload.readings / leader_s])
     header = ["CPU us a reading", "measured", "a full cycle", "of that, the leader", "not divided", "of that, hours"]
-    print_table([*header, f"readings/s at {share} of a core"], rows)
+    print_table([*header, "readings/s with a whole core"], rows)
 
 
 def main() -> None:

@@ -3,7 +3,7 @@
 Guarantees: they are those of `lake.maintenance`. Ctrl-C leaves at most an orphan file, which a later run deletes.
 
 Limits: with `--once`, the command runs unthrottled until nothing is left to do. Otherwise it runs indefinitely and
-works for `--share` of the time.
+works for a share of the time, as a worker does (see `lake.maintenance.throttle`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,8 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits
 
-__all__ = ["SHARE", "add_maintain_command"]
+__all__ = ["add_maintain_command"]
 
-SHARE = 0.2
 _IDLE_S = 1.0
 
 _DESCRIPTION = """\
@@ -51,7 +50,10 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
         "--retention", default="", metavar="TABLE=AGE,...", help="delete older rows; AGE like 12h, 30d, 2y"
     )
     parser.add_argument(
-        "--share", type=float, default=SHARE, metavar="X", help="fraction of the time to work; default: %(default)s"
+        "--share",
+        type=float,
+        metavar="X",
+        help="fraction of the time to work; default: a fifth, and up to all of it while maintenance is behind",
     )
     parser.add_argument(
         "--confirm-clock",
@@ -80,7 +82,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
     from lake.names.checker import check_names
     from lake.names.references import list_retention_references
 
-    if not 0 < arguments.share <= 1:
+    if arguments.share is not None and not 0 < arguments.share <= 1:
         raise SettingsError(f"--share {arguments.share:g} is out of range; give a fraction above 0 and at most 1")
     retention_s = parse_retention(arguments.retention)
     if arguments.confirm_clock:
@@ -101,6 +103,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
                 summary = maintenance.step(throttle.sleep)
             except (RetryError, RejectError, FencedError) as error:
                 _report_or_raise(error, once=arguments.once)
+                throttle.reset_share()
                 time.sleep(_IDLE_S)
                 continue
             all_notices = [*maintenance.report.notices, *build_damage_notices(maintenance.report.damage)]
@@ -118,6 +121,7 @@ def _run_maintain(arguments: argparse.Namespace) -> None:
                 break
             else:
                 throttle.sleep()
+                throttle.reset_share()
                 time.sleep(_IDLE_S)
         if not maintenance.report.elected:
             print("another process, which is the leader, maintains this lake")

@@ -29,6 +29,8 @@ SURVEY_INTERVAL_S = 300.0
 BYTES_PER_S = 1_000_000
 
 _START_DELAY_S = 15.0
+_CATCH_UP_S = 5.0
+"""A step also reads the files that were due this long ago, because idle maintenance pauses between steps."""
 _REPORTS_INTERVAL_S = 5.0
 _REMOTE_REPORTS_INTERVAL_S = 600.0
 _RECHECK_INTERVAL_S = 3600.0
@@ -65,7 +67,7 @@ class BackgroundCheck:
             self._survey_due_s = now_s + SURVEY_INTERVAL_S
             self._check(inspector, [*inspector.list_metadata(), *self._list_files_of_wrong_size()])
         if self._is_enabled and now_s >= self._read_due_s:
-            self._read_next_file(inspector, now_s)
+            self._read_due_files(inspector, now_s)
 
     def _load_reports(self) -> None:
         """Adopt other processes' reports and repairs, and keep the damage whose report could not be stored."""
@@ -84,18 +86,18 @@ class BackgroundCheck:
                     file_paths.append(path)
         return file_paths
 
-    def _read_next_file(self, inspector: LakeInspector, now_s: float) -> None:
+    def _read_due_files(self, inspector: LakeInspector, now_s: float) -> None:
         if not self._unread and now_s >= self._pass_due_s:
             self._unread = inspector.list_parquet_files()
             self._pass_due_s = now_s + PASS_INTERVAL_S
+            self._read_due_s = now_s
             random.shuffle(self._unread)
-        if not self._unread:
-            return
 
-        path = self._unread.pop()
-        size = self._context.storage.size(path) or 0
-        self._read_due_s = now_s + max(1.0, size / BYTES_PER_S)
-        self._check(inspector, [path])
+        while self._unread and now_s >= self._read_due_s:
+            path = self._unread.pop()
+            size = self._context.storage.size(path) or 0
+            self._read_due_s = max(self._read_due_s, now_s - _CATCH_UP_S) + max(1.0, size / BYTES_PER_S)
+            self._check(inspector, [path])
 
     def _check(self, inspector: LakeInspector, file_paths: list[str]) -> None:
         context = self._context

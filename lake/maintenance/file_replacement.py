@@ -17,12 +17,14 @@ from edgewater.status.notices import Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from edgewater.system.processes.machine_memory import read_memory_bytes
 from lake.compaction.compaction_plan import FileStats
 from lake.compaction.file_merging import MergeInput, write_merged_file
 from lake.damage.reports import report_damage
 from lake.maintenance.file_ownership import FileOwnership
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.table_cache import CachedTable, TableCache
+from lake.query.memory_budget import is_machine_small
 from lake.snapshots.progress import ProgressStore
 from lake.stores import paths
 from lake.stores.storage import Storage
@@ -32,14 +34,26 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
 
-__all__ = ["SUSPENSION_S_MAX", "MaintenanceContext", "MaintenancePolicy"]
+__all__ = [
+    "INPUT_CHECK_INTERVAL_S",
+    "SUSPENSION_S_MAX",
+    "MaintenanceContext",
+    "MaintenancePolicy",
+    "ObsoleteRewriteError",
+]
 
+INPUT_CHECK_INTERVAL_S = 5.0
 SUSPENSION_S_MAX = 3600.0
 
+_SERIES_MEMORY_SHARE = 1 / 8
 _FIRST_SUSPENSION_S = 60.0
 _TRANSIENT_FAILURES_MAX = 2
 _RETRY_WINDOW_S = 600.0
 """If a table is not tried again this long after its suspension, another process has done the work."""
+
+
+class ObsoleteRewriteError(Exception):
+    """Cancels a rewrite whose commit would be rejected, because one of its files has left the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +67,12 @@ class MaintenancePolicy:
     may_expire: Callable[[], bool] = lambda: True
     has_valid_ages: Callable[[], bool] = lambda: True
     """Returns False while jobs are about to be registered, which may need the expired rows."""
+
+    def choose_series_memory_bytes(self) -> int:
+        """Return DuckDB's limit for a query that has a row for each series. Only millions of series need it all."""
+        if is_machine_small():
+            return self.memory_bytes
+        return max(self.memory_bytes, round(read_memory_bytes() * _SERIES_MEMORY_SHARE))
 
 
 @dataclass(slots=True)
@@ -91,12 +111,9 @@ class MaintenanceContext:
         if self.report.elected and not self.coordinator.try_acquire_lease():
             return False
 
-        def are_live(log_state: LogState) -> bool:
-            return all(file.path in log_state.tables[table].files for file in files)
-
         # Acquiring the lease has brought the polled state up to date.
         read_state = self.coordinator.poll_state if self.report.elected else self.coordinator.read_state
-        if read_state(are_live):
+        if read_state(lambda log_state: _are_live(log_state, table, files)):
             return True
         self.tables.invalidate(table)
         return False
@@ -164,12 +181,21 @@ class MaintenanceContext:
         cutoff_us: int | None = None,
         expired: int = 0,
     ) -> File:
-        """Call `write_merged_file()`, and delete the file if that fails."""
+        """Call `write_merged_file()`, and delete the file if that fails. May raise ObsoleteRewriteError."""
+        check_due_s = self.clock.monotonic_s() + INPUT_CHECK_INTERVAL_S
+
+        def check_and_rest() -> None:
+            nonlocal check_due_s
+            if self.clock.monotonic_s() >= check_due_s:
+                self._cancel_if_obsolete(source)
+                check_due_s = self.clock.monotonic_s() + INPUT_CHECK_INTERVAL_S
+            throttle()
+
         memory_bytes = self.policy.memory_bytes
         self.report.bytes_read += sum(file.size for file in source.files)
         try:
             file = write_merged_file(
-                self.storage, source, staging, memory_bytes, throttle, cutoff_us=cutoff_us, expired=expired
+                self.storage, source, staging, memory_bytes, check_and_rest, cutoff_us=cutoff_us, expired=expired
             )
         except BaseException:
             # Only this call knows the staging id, so it can never be committed.
@@ -177,6 +203,13 @@ class MaintenanceContext:
             raise
         self.report.bytes_written += file.size
         return file
+
+    def _cancel_if_obsolete(self, source: MergeInput) -> None:
+        if not self.coordinator.poll_state(lambda log_state: _are_live(log_state, source.table, source.files)):
+            self.tables.invalidate(source.table)
+            raise ObsoleteRewriteError(
+                f"{source.table}: a rewrite was cancelled, because another transaction removed some of its files"
+            )
 
     def commit_replacement(
         self,
@@ -217,3 +250,7 @@ class MaintenanceContext:
         self.coordinator.apply()
         crash_point("lake.compact.after_apply")
         return number
+
+
+def _are_live(log_state: LogState, table: str, files: Sequence[FileStats]) -> bool:
+    return all(file.path in log_state.tables[table].files for file in files)

@@ -31,6 +31,7 @@ class MaintenanceReport:
     """
 
     elected: bool = False
+    minutes_are_view: bool = False
     tables: dict[str, TableSize] = field(default_factory=dict)
     merges: int = 0
     files_merged: int = 0

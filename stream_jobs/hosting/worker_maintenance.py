@@ -59,7 +59,7 @@ def create_maintenance_thread(
 
     return MaintenanceThread(
         create_maintenance,
-        settings.maintenance_share,
+        settings.maintenance_share or None,
         SystemClock(),
         raise_alert,
         settings.maintenance_bytes_per_s,

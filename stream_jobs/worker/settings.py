@@ -42,8 +42,9 @@ class WorkerSettings:
     # Transactions
     commit_interval_s: float = setting(
         0.0,
-        help="how long batches are collected for one transaction; with low traffic four times as long, up to 2 s; "
-        "0: 0.5 for a lake in a directory, and in an object store 2, or 30 with low traffic",
+        help="how long batches are collected for one transaction, which delays rows and threshold alarms; with low "
+        "traffic four times as long, up to 2 s; 0: 0.5 for a lake in a directory, and in an object store 2, or 30 with "
+        "low traffic",
         minimum=0,
         maximum=60,
     )
@@ -103,9 +104,10 @@ class WorkerSettings:
         True, help="maintain the lake in the background: compact small files and delete unused ones", was=("upkeep",)
     )
     maintenance_share: float = setting(
-        0.2,
-        help="fraction of the time that maintenance may use one CPU core",
-        minimum=0.001,
+        0.0,
+        help="fraction of the time that maintenance may use one CPU core; 0: a fifth, and up to all of it while "
+        "maintenance is behind",
+        minimum=0,
         maximum=1,
         was=("upkeep_share",),
     )

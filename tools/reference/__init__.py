@@ -70,7 +70,8 @@ def settings() -> str:
 
 def _sections_of(parser: Parser) -> dict[str, set[str]]:
     """Return the option names of each section whose settings are all options of this command."""
-    options = {text for action in parser.options for text in action.option_strings}
+    # A setting's option has no type, because loading converts it. `lake maintain --share` is not that of `[status]`.
+    options = {text for action in parser.options if action.type is None for text in action.option_strings}
     flags = {
         section: {f"--{name.replace('_', '-')}" for name in get_declared_fields(import_settings_class(section))}
         for section in SECTIONS
