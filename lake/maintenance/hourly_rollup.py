@@ -4,8 +4,9 @@ The table is refreshed like a job's stored table, but rarely, because readers co
 expire with their minutes and never delay retention, unless they were given a longer age. In that case they are frozen
 when their minutes expire, and the minutes wait until their hours are stored.
 
-Limits: a step reads about `evaluation.ROWS_MAX` rows with one thread. A source of fewer than `SOURCE_ROWS_MIN` rows is
-not worth a table. If refreshes fail, retention waits for a quarter of the age, as it does for any derived table.
+Limits: a step reads about `evaluation.ROWS_MAX` rows with one thread, but at least one hour, whose results must fit
+into memory. A source of fewer than `SOURCE_ROWS_MIN` rows is not worth a table. Refreshes that fail get a tenth of the
+time, and retention waits for a quarter of the age, as it does for any derived table.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError
 from edgewater.protocol.streams import READINGS
+from edgewater.system.pacing import compute_period_s
 from lake.derived.hours_definition import find_minutes_cutoff, find_pending_hours
 from lake.derived.plan import HOUR_US
 from lake.maintenance.file_replacement import MaintenanceContext
@@ -112,6 +114,8 @@ class HourlyRollup:
             return f"{HOURS}: the refresh starts again, because another transaction changed its table"
         except EdgewaterError:
             self._has_failed = True
+            period_s = compute_period_s(self._context.clock.monotonic_s() - now_s, REFRESH_INTERVAL_S)
+            self._check_s = now_s + max(CHECK_INTERVAL_S, period_s)
             raise
         self._has_failed = False
         if progress.invalid:
@@ -155,7 +159,7 @@ class HourlyRollup:
         retentions = {}
         if self._outlives(source := snapshot.get_source(MINUTES)):
             retentions[source] = Retention(cutoff=find_minutes_cutoff(snapshot))
-        limits = QueryLimits(memory_bytes=self._context.policy.memory_bytes, threads=1)
+        limits = QueryLimits(memory_bytes=self._context.policy.choose_series_memory_bytes(), threads=1)
         context = EngineContext(self._lake, self._context.clock, {}, limits)
         entry = CatalogEntry(name=STORED_HOURS, job="", job_name="", kind="stored")
         try:

@@ -3,12 +3,14 @@
 Guarantees: a summary appears completely or not at all.
 
 Limits: one step reads one file. A file gets no summary if it has fewer than `ROWS_MIN` rows, or if the summary would
-not be `SHRINKAGE_MIN` times smaller. A file that could not be summarized is tried again after `SUSPENSION_S_MAX`.
+not be `SHRINKAGE_MIN` times smaller. Its series are counted first, which costs far less than a summary. A file that
+could not be summarized is tried again after `SUSPENSION_S_MAX`.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 import pyarrow as pa
 
@@ -28,6 +30,9 @@ __all__ = ["ROWS_MIN", "SHRINKAGE_MIN", "SummaryWriter"]
 
 ROWS_MIN = 100_000
 SHRINKAGE_MIN = 4
+
+_ESTIMATE_ERROR_MAX = 2
+"""DuckDB's estimate of distinct values is within this factor of their number. Its standard error is about 13 %."""
 
 
 class SummaryWriter:
@@ -91,13 +96,30 @@ class SummaryWriter:
         columns = add_builtin_columns(table.columns, table.name)
         relation = Relation(table.name, columns, files, evolved=True, filesystem=storage.filesystem())
         rows_max = file.rows // SHRINKAGE_MIN
-        sql = f"{build_summary_sql(table.name)} LIMIT {rows_max + 1}"
-        rows = run_query([relation], sql, None, QueryLimits(None, self._context.policy.memory_bytes, 1)).arrow()
+        limits = QueryLimits(None, self._context.policy.memory_bytes, 1)
+
+        def query(sql: str) -> pa.Table:
+            return run_query([relation], sql, None, limits).arrow()
+
         self._context.report.bytes_read += file.size
-        if rows.num_rows > rows_max:
-            return f"a file of {file.rows:,} rows has too many different readings for a summary"
+        refusal = f"a file of {file.rows:,} rows has too many different readings for a summary"
+        if _has_more_series(query, table.name, rows_max):
+            return refusal
+        rows = query(f"{build_summary_sql(table.name)} LIMIT {rows_max + 1}")
+        if rows.num_rows > rows_max:  # A series can have two rows in a summary.
+            return refusal
+
         (time_range,) = read_time_ranges(files, storage.filesystem())
         content = encode_summary(rows, time_range, path)
         storage.create(path, content, "lake.summary")
         self._context.report.bytes_written += len(content)
         return f"summarized the {count_of(rows.num_rows, 'reading')} in a file of {file.rows:,} rows"
+
+
+def _has_more_series(query: Callable[[str], pa.Table], table: str, limit: int) -> bool:
+    """Return True if `table` has more than `limit` series. They are counted only if an estimate leaves that open."""
+    series = f"SELECT hash(device, name) AS series FROM {table}"  # noqa: S608 - a built-in table
+    count: int = query(f"SELECT approx_count_distinct(series) FROM ({series})")[0][0].as_py()  # noqa: S608
+    if limit / _ESTIMATE_ERROR_MAX <= count <= limit * _ESTIMATE_ERROR_MAX:
+        count = query(f"SELECT count(DISTINCT series) FROM ({series})")[0][0].as_py()  # noqa: S608
+    return count > limit
