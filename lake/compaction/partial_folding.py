@@ -1,7 +1,10 @@
-"""Merge the partial rows that have equal keys, with the same SQL that queries use.
+"""Merge the partial rows that have equal keys.
 
-Only those rows are given to DuckDB, because merging a row costs more than reading and writing it. Rows with
-a null among their first or last values stay separate, since merging them depends on the order.
+Only those rows are merged, because that costs more than reading and writing them. Rows with a null among their first or
+last values stay separate, since merging them depends on the order.
+
+Arrow merges the rows where it can (see `arrow_folding.py`). For the others, such as those with the maximum of arrays,
+DuckDB runs the same SQL that queries use.
 
 Limits: DuckDB gets one thread and `FOLD_ROWS` rows at a time, because it aggregates only in memory. A key may be split
 across two such chunks. Queries merge whatever remains.
@@ -14,6 +17,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from lake.compaction.arrow_folding import can_fold_in_arrow, fold_in_arrow
 from lake.compaction.row_order import find_repeated_keys
 from lake.query.engine import QueryLimits, Relation, run_query
 from lake.query.raw_rows import raw_rows_source
@@ -42,17 +46,22 @@ def fold_repeated_keys(rows: pa.Table, table: str, columns: tuple[Column, ...], 
                 is_folded = pc.and_(is_folded, pc.is_valid(rows[name]).combine_chunks())
     if not is_folded.true_count:
         return rows
+
     numbered = rows.append_column(_POSITION.name, pa.arange(0, rows.num_rows))
     repeated = numbered.filter(is_folded)
-    parts = [
-        _fold(repeated.slice(start, FOLD_ROWS), table, (*columns, _POSITION), memory_bytes)
-        for start in range(0, repeated.num_rows, FOLD_ROWS)
-    ]
+    numbered_columns = (*columns, _POSITION)
+    if can_fold_in_arrow(repeated, numbered_columns):
+        parts = [fold_in_arrow(repeated, numbered_columns)]
+    else:
+        parts = [
+            _fold_in_duckdb(repeated.slice(start, FOLD_ROWS), table, numbered_columns, memory_bytes)
+            for start in range(0, repeated.num_rows, FOLD_ROWS)
+        ]
     parts.append(numbered.filter(pc.invert(is_folded)))
     return pa.concat_tables(parts).sort_by(_POSITION.name).drop_columns(_POSITION.name)
 
 
-def _fold(rows: pa.Table, table: str, columns: tuple[Column, ...], memory_bytes: int) -> pa.Table:
+def _fold_in_duckdb(rows: pa.Table, table: str, columns: tuple[Column, ...], memory_bytes: int) -> pa.Table:
     relation = Relation(table, columns, None, rows=rows)
     sql = _build_packed_merge_sql(columns, raw_rows_source(relation))
     return conform_rows(run_query([relation], sql, None, QueryLimits(None, memory_bytes, 1)).arrow(), columns, table)

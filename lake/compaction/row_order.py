@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["RowKey", "find_repeated_keys", "get_row_key", "is_sorted", "sort_rows"]
+__all__ = ["RowKey", "find_key_starts", "find_repeated_keys", "get_row_key", "is_sorted", "sort_rows"]
 
 RowKey = tuple[tuple[int, Any], ...]
 """A row's keys as Python values that compare like the rows."""
@@ -54,14 +54,20 @@ def sort_rows(rows: pa.Table, keys: Sequence[str]) -> pa.Table:
     return rows.take(order)
 
 
-def find_repeated_keys(rows: pa.Table, keys: Sequence[str]) -> pa.BooleanArray:
-    """Return for each of the sorted `rows`, of which there is at least one, whether another row has the same key."""
+def find_key_starts(rows: pa.Table, keys: Sequence[str]) -> pa.BooleanArray:
+    """Return for each of the sorted `rows`, of which there is at least one, whether it is the first with its key."""
     equals_next = pa.repeat(True, rows.num_rows - 1)
     for key in keys:
         column = _to_comparable_column(rows[key])
         equals_next = pc.and_(equals_next, pc.equal(column[:-1], column[1:]))
-    edge = pa.array([False])
-    return pc.or_(pa.concat_arrays([equals_next, edge]), pa.concat_arrays([edge, equals_next]))
+    return pa.concat_arrays([pa.array([True]), pc.invert(equals_next)])
+
+
+def find_repeated_keys(rows: pa.Table, keys: Sequence[str]) -> pa.BooleanArray:
+    """Return for each of the sorted `rows`, of which there is at least one, whether another row has the same key."""
+    is_start = find_key_starts(rows, keys)
+    is_end = pa.concat_arrays([is_start[1:], pa.array([True])])
+    return pc.invert(pc.and_(is_start, is_end))
 
 
 def _to_comparable_value(scalar: pa.Scalar) -> tuple[int, Any]:

@@ -11,7 +11,7 @@ column's merge rule is stored in its metadata as `edgewater.fold`:
     first(a, b ...)     the value whose (a, b ...) sorts first;  last(a, b ...)  sorts last
 
 NaN is counted separately and excluded from sums, means, minima and maxima. Infinities are ordinary values: sums and
-means follow IEEE 754, and the m2 of a group that has one is NaN.
+means follow IEEE 754, and the m2 of a group that has one is NaN. `compaction/arrow_folding.py` repeats these rules.
 
 Guarantees: the result does not depend on how rows are split into batches, except for rounding in sums.
 
@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -33,12 +34,20 @@ from lake.tables.schema import READINGS_1M
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["build_merge_sql", "is_mergeable", "partials_from"]
+__all__ = ["MergeRule", "build_merge_sql", "is_mergeable", "parse_merge_rule", "partials_from"]
 
 _INT64_MIN = -(1 << 63)
 _KEYS = ["minute", "device", "name"]
 _ORDER = ["ts", "epoch", "seq", "row"]
 _MERGE_RULE = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a-z0-9_]+)*)\))?")
+
+
+@dataclass(frozen=True, slots=True)
+class MergeRule:
+    """A column's merge rule, such as `m2(count, mean)`. The arguments are the names of columns."""
+
+    function: str
+    arguments: tuple[str, ...]
 
 
 def partials_from(readings: pa.Table) -> pa.Table:
@@ -131,7 +140,8 @@ def build_merge_sql(columns: Iterable[Column], source: str) -> str:
     return f"SELECT {selected} FROM {source}{grouped}"  # noqa: S608 - names are quoted
 
 
-def _build_merge_expression(column: Column) -> str:
+def parse_merge_rule(column: Column) -> MergeRule:
+    """Return the merge rule of `column`. Raise RejectError if it is missing or unknown."""
     if not column.fold:
         raise RejectError(
             f"column {quote_value(column.name)} has no merge rule, but the table holds partial rows that are merged "
@@ -144,9 +154,14 @@ def _build_merge_expression(column: Column) -> str:
             "which this Edgewater does not know; "
             "upgrade it, or read the table's _partials"
         )
-    rule = match[1]
+    return MergeRule(match[1], tuple(match[2].split(", ")) if match[2] else ())
+
+
+def _build_merge_expression(column: Column) -> str:
+    merge_rule = parse_merge_rule(column)
+    rule = merge_rule.function
     name = quote_identifier(column.name)
-    arguments = [quote_identifier(argument) for argument in (match[2] or "").split(", ") if argument]
+    arguments = [quote_identifier(argument) for argument in merge_rule.arguments]
     if rule == "key":
         return name
     if rule == "sum":
