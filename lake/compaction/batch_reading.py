@@ -19,14 +19,17 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from edgewater.limits import KIB, MIB
+from lake.query.memory_budget import is_machine_small
 from lake.stores.storage import to_retry_error
 
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = ["BATCH_BYTES", "count_bytes", "estimate_reader_bytes", "read_batches", "read_stored_batches"]
+__all__ = ["BATCH_BYTES", "MEMORY_SCALE", "count_bytes", "estimate_reader_bytes", "read_batches", "read_stored_batches"]
 
-BATCH_BYTES = 512 * KIB
+MEMORY_SCALE = 1 if is_machine_small() else 4
+"""Multiplies the sizes of a merge's pieces. Larger ones need fewer calls and temporary files, so less CPU time."""
+BATCH_BYTES = 512 * KIB * MEMORY_SCALE
 
 _BATCH_ROWS_MIN = 64
 """Each batch has a fixed cost for each column, which would dominate in a table with a thousand columns."""

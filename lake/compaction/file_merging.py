@@ -32,6 +32,7 @@ from lake.compaction.compaction_plan import FileStats
 from lake.compaction.partial_folding import fold_repeated_keys
 from lake.compaction.retention_policy import RECEIVED_AT, find_time_column, has_unset_clock_column
 from lake.compaction.sorted_runs import RunMerger
+from lake.query.memory_budget import is_machine_small
 from lake.stores import paths
 from lake.stores.spill import spill_folder
 from lake.stores.storage import Storage
@@ -103,7 +104,7 @@ def write_merged_file(
     """Write the rows of `source` as the only file of `staging`.
 
     With `cutoff_us`, older rows are dropped; `expired` is their number. `memory_bytes` limits DuckDB, which merges
-    partial rows. `throttle` is called between parts of the work, and may raise an exception to cancel it.
+    some partial rows. `throttle` is called between parts of the work, and may raise an exception to cancel it.
 
     Raises:
         RejectError: A file is damaged, or partial rows cannot be merged.
@@ -223,8 +224,9 @@ def _split_into_row_groups(
         throttle()
         yield part
         del part
-        # Between parts, the allocators hold about as much freed memory as the merge uses.
-        pa.default_memory_pool().release_unused()
+        if is_machine_small():
+            # Between parts, the allocators hold about as much freed memory as the merge uses.
+            pa.default_memory_pool().release_unused()
 
 
 def _join_batches(batches: Iterable[pa.RecordBatch], rows: int, size: int) -> Iterator[pa.Table]:

@@ -27,6 +27,7 @@ import pyarrow as pa
 from edgewater.limits import MIB
 from lake.compaction.batch_reading import (
     BATCH_BYTES,
+    MEMORY_SCALE,
     count_bytes,
     estimate_reader_bytes,
     read_batches,
@@ -37,9 +38,9 @@ from lake.compaction.row_order import RowKey, get_row_key, is_sorted, sort_rows
 
 __all__ = ["READERS_BYTES", "ROUND_BYTES", "SORT_BYTES", "RunMerger"]
 
-SORT_BYTES = 16 * MIB
-ROUND_BYTES = 4 * MIB
-READERS_BYTES = 44 * MIB
+SORT_BYTES = 16 * MIB * MEMORY_SCALE
+ROUND_BYTES = 4 * MIB * MEMORY_SCALE
+READERS_BYTES = 44 * MIB * MEMORY_SCALE
 
 _OPEN_FILES_MIN = 8
 """A file that needs more than this share of `READERS_BYTES` is copied to temporary files with small row groups."""

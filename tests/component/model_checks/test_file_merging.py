@@ -73,9 +73,9 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def shrink_limits(monkeypatch: pytest.MonkeyPatch, factor: int, rows: int) -> None:
-    """Divide the limits on bytes by `factor`, and set those on rows."""
+    """Divide a small machine's limits on bytes by `factor`, and set those on rows."""
     for name in ("BATCH_BYTES", "SORT_BYTES", "ROUND_BYTES", "READERS_BYTES"):
-        monkeypatch.setattr(sorted_runs, name, getattr(sorted_runs, name) // factor)
+        monkeypatch.setattr(sorted_runs, name, getattr(sorted_runs, name) // batch_reading.MEMORY_SCALE // factor)
     monkeypatch.setattr(batch_reading, "BATCH_BYTES", sorted_runs.BATCH_BYTES)
     monkeypatch.setattr(batch_reading, "_BATCH_ROWS_MIN", 1)
     monkeypatch.setattr(batch_reading, "_DICTIONARY_BYTES_MAX", 2 * MIB // factor)
@@ -234,8 +234,9 @@ def readings(times: Sequence[int], devices: Sequence[str], text: str | None = No
     return pa.table(columns, schema=READINGS)
 
 
-def test_partial_rows_without_repeated_keys_need_no_query(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partial_rows_without_repeated_keys_are_not_folded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partial_folding, "run_query", lambda *_: pytest.fail("DuckDB was used"))
+    monkeypatch.setattr(partial_folding, "fold_in_arrow", lambda *_: pytest.fail("Arrow folded rows"))
     files = Files(tmp_path, partial_schema(pa.string()))
     for minute in range(3):
         rows = [{"name": name, "minute": minute, "device": "d", "at": 1, "last": "x"} for name in "ab"]
