@@ -149,6 +149,7 @@ async def _serve(
     )
     lake_polls = asyncio.create_task(_poll_lake(poller, serving))
     landlock_problem = explain_missing_landlock()
+    listener.mark_used()  # The time that the start took does not count.
     async with postgres:
         while not serving.done():
             status.write(ConsoleStatus(host=host, port=port, landlock_problem=landlock_problem))

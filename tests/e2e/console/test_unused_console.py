@@ -126,11 +126,11 @@ def test_console_keeps_an_uploaded_file_for_its_page(supervisor):
 
 
 def test_console_stays_until_an_import_that_nobody_watches_has_ended(supervisor, tmp_path):
-    console = Console(supervisor, upload_idle_s=2)
+    console = Console(supervisor, upload_idle_s=3)
     upload = console.upload()
     assert call(console.port, "POST", f"/api/do/import/{upload}", {}).status == 200
 
-    console.assert_stays(for_s=3)
+    console.assert_stays(for_s=4)
     (tmp_path / "imported").touch()
     console.wait_until_freed()
 
