@@ -56,7 +56,8 @@ def _can_sum(values: pa.ChunkedArray) -> bool:
     if values.type != pa.int64():
         return bool(values.type == pa.float64())
     bounds = pc.min_max(values).as_py()
-    return max(abs(bounds["min"] or 0), abs(bounds["max"] or 0)) * len(values) <= _INT64_MAX
+    largest: int = max(abs(bounds["min"] or 0), abs(bounds["max"] or 0))
+    return largest * len(values) <= _INT64_MAX
 
 
 def fold_in_arrow(rows: pa.Table, columns: Sequence[Column]) -> pa.Table:

@@ -3,9 +3,9 @@
 A file's size says little about the size of its rows, because a long text that repeats is stored once. So such columns
 are read as dictionaries, and expanded only one batch at a time.
 
-Limits: a batch has about `BATCH_BYTES`, or one row. Where a text column is too large for a dictionary, its average
-length decides the number of rows, and so does that of an array column. An open file also holds its footer, and one page
-and dictionary of each column.
+Limits: a batch has about `BATCH_BYTES` times `scale`, or one row. Where a text column is too large for a dictionary,
+its average length decides the number of rows, and so does that of an array column. An open file also holds its footer,
+and one page and dictionary of each column.
 """
 
 from __future__ import annotations
@@ -19,17 +19,14 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError
 from edgewater.limits import KIB, MIB
-from lake.query.memory_budget import is_machine_small
 from lake.stores.storage import to_retry_error
 
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = ["BATCH_BYTES", "MEMORY_SCALE", "count_bytes", "estimate_reader_bytes", "read_batches", "read_stored_batches"]
+__all__ = ["BATCH_BYTES", "count_bytes", "estimate_reader_bytes", "read_batches", "read_stored_batches"]
 
-MEMORY_SCALE = 1 if is_machine_small() else 4
-"""Multiplies the sizes of a merge's pieces. Larger ones need fewer calls and temporary files, so less CPU time."""
-BATCH_BYTES = 512 * KIB * MEMORY_SCALE
+BATCH_BYTES = 512 * KIB
 
 _BATCH_ROWS_MIN = 64
 """Each batch has a fixed cost for each column, which would dominate in a table with a thousand columns."""
@@ -49,23 +46,24 @@ _ARRAY_SUFFIX = ".list.element"
 """Parquet stores the numbers of an array column under the column's name with this suffix."""
 
 
-def read_batches(path: str, schema: pa.Schema) -> Generator[pa.RecordBatch, None, None]:
+def read_batches(path: str, schema: pa.Schema, scale: int = 1) -> Generator[pa.RecordBatch, None, None]:
     """Yield the file's rows with the columns of `schema`. A column that the file lacks is null. No batch is empty.
 
     Raises:
         RejectError: The file is missing or damaged.
         RetryError: The disk failed.
     """
-    with _translate_errors(path), closing(read_stored_batches(path, schema.names)) as batches:
+    with _translate_errors(path), closing(read_stored_batches(path, schema.names, scale)) as batches:
         for batch in batches:
-            for part in _split_by_text_size(batch):
+            for part in _split_by_text_size(batch, BATCH_BYTES * scale):
                 yield _conform_batch(part, schema)
 
 
-def read_stored_batches(path: str, names: Collection[str]) -> Generator[pa.RecordBatch, None, None]:
+def read_stored_batches(path: str, names: Collection[str], scale: int = 1) -> Generator[pa.RecordBatch, None, None]:
     """Like `read_batches()`, but yield only those of the columns `names` that the file has, some as dictionaries."""
     import pyarrow.parquet as pq  # Readers do not need this import.
 
+    batch_bytes = BATCH_BYTES * scale
     wanted = set(names)
     wanted_paths = wanted | {name + _ARRAY_SUFFIX for name in wanted}
     with _translate_errors(path), pa.OSFile(path) as file:
@@ -75,9 +73,9 @@ def read_stored_batches(path: str, names: Collection[str]) -> Generator[pa.Recor
             columns = [column for column in _list_columns(group) if column.path_in_schema in wanted_paths]
             texts = {c.path_in_schema: c.total_uncompressed_size for c in columns if c.physical_type == _TEXT}
             dictionaries = [name for name, size in texts.items() if size <= _DICTIONARY_BYTES_MAX]
-            rows = max(_BATCH_ROWS_MIN, BATCH_BYTES // (_VALUE_BYTES * len(wanted)))
+            rows = max(_BATCH_ROWS_MIN, batch_bytes // (_VALUE_BYTES * len(wanted)))
             array_bytes = sum(column.total_uncompressed_size for column in columns if _is_array(column))
-            rows = max(1, min(rows, BATCH_BYTES * group.num_rows // (sum(texts.values()) + array_bytes + 1)))
+            rows = max(1, min(rows, batch_bytes * group.num_rows // (sum(texts.values()) + array_bytes + 1)))
             reader = pq.ParquetFile(
                 file,
                 metadata=metadata,
@@ -93,7 +91,7 @@ def read_stored_batches(path: str, names: Collection[str]) -> Generator[pa.Recor
                 yield batch
 
 
-def estimate_reader_bytes(path: str) -> int:
+def estimate_reader_bytes(path: str, scale: int = 1) -> int:
     """Return about how much memory `read_batches()` holds between two batches. Raise like `read_batches()`."""
     import pyarrow.parquet as pq
 
@@ -104,7 +102,7 @@ def estimate_reader_bytes(path: str) -> int:
         for index in range(metadata.num_row_groups)
     )
     footer = metadata.num_row_groups * metadata.num_columns * _FOOTER_BYTES_PER_COLUMN
-    return int(BATCH_BYTES + footer + max(pages, default=0))
+    return int(BATCH_BYTES * scale + footer + max(pages, default=0))
 
 
 def count_bytes(batch: pa.RecordBatch) -> int:
@@ -133,18 +131,18 @@ def _estimate_page_bytes(column: pq.ColumnChunkMetaData) -> int:
     return 3 * size if column.physical_type == _TEXT else min(size, _NUMBER_PAGE_BYTES)
 
 
-def _split_by_text_size(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """Halve `batch` until its dictionary columns expand to at most `BATCH_BYTES`."""
+def _split_by_text_size(batch: pa.RecordBatch, size_max: int) -> Iterator[pa.RecordBatch]:
+    """Halve `batch` until its dictionary columns expand to at most `size_max` bytes."""
     columns = [c for c in batch.columns if isinstance(c, pa.DictionaryArray) and c.null_count < len(c)]
     lengths = [pc.binary_length(column.dictionary) for column in columns]
     size = batch.num_rows * sum(pc.max(length).as_py() for length in lengths)
-    if size > BATCH_BYTES:
+    if size > size_max:
         size = sum(pc.sum(length.take(c.indices)).as_py() for length, c in zip(lengths, columns, strict=True))
-    if size <= BATCH_BYTES or batch.num_rows == 1:
+    if size <= size_max or batch.num_rows == 1:
         yield batch
     else:
-        yield from _split_by_text_size(batch.slice(0, batch.num_rows // 2))
-        yield from _split_by_text_size(batch.slice(batch.num_rows // 2))
+        yield from _split_by_text_size(batch.slice(0, batch.num_rows // 2), size_max)
+        yield from _split_by_text_size(batch.slice(batch.num_rows // 2), size_max)
 
 
 def _conform_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

@@ -50,6 +50,8 @@ PART_BYTES = 32 * MIB
 
 _LARGE_VALUES_PART_BYTES = ROW_GROUP_VALUE_BYTES - BATCH_BYTES
 """With the batch that completes it, a part with arrays or bytes is about one row group. More would only take memory."""
+_LARGE_MACHINE_SCALE = 4
+"""Larger pieces need fewer calls and temporary files, which saves about a third of the CPU time."""
 _BATCH_ROWS = 4096
 _DOWNLOAD_BYTES = 8 * MIB
 _DEVICE = "device"
@@ -123,6 +125,13 @@ def write_merged_file(
     return file
 
 
+def _choose_scale(source: MergeInput) -> int:
+    """Return the factor for the sizes of the merge's pieces. With arrays or bytes, larger ones would gain little."""
+    if is_machine_small() or has_large_values(arrow_schema(source.columns)):
+        return 1
+    return _LARGE_MACHINE_SCALE
+
+
 @contextmanager
 def _temporary_folder(source: MergeInput) -> Iterator[Path]:
     """Provide a folder for temporary files. Afterwards delete it, and return freed memory to the operating system."""
@@ -182,7 +191,7 @@ def _read_sorted(
     # Without this, `write_parts()` would blame the lake's disk.
     with _translate_errors(source):
         if keys and len(source.files) > 1:
-            yield from RunMerger(schema, keys, folder, throttle).merge_files(files)
+            yield from RunMerger(schema, keys, folder, throttle, _choose_scale(source)).merge_files(files)
         else:
             for path, _ in files:
                 yield from read_batches(path, schema)
@@ -224,7 +233,7 @@ def _split_into_row_groups(
         throttle()
         yield part
         del part
-        if is_machine_small():
+        if _choose_scale(source) == 1:
             # Between parts, the allocators hold about as much freed memory as the merge uses.
             pa.default_memory_pool().release_unused()
 

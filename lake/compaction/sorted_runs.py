@@ -27,7 +27,6 @@ import pyarrow as pa
 from edgewater.limits import MIB
 from lake.compaction.batch_reading import (
     BATCH_BYTES,
-    MEMORY_SCALE,
     count_bytes,
     estimate_reader_bytes,
     read_batches,
@@ -38,9 +37,9 @@ from lake.compaction.row_order import RowKey, get_row_key, is_sorted, sort_rows
 
 __all__ = ["READERS_BYTES", "ROUND_BYTES", "SORT_BYTES", "RunMerger"]
 
-SORT_BYTES = 16 * MIB * MEMORY_SCALE
-ROUND_BYTES = 4 * MIB * MEMORY_SCALE
-READERS_BYTES = 44 * MIB * MEMORY_SCALE
+SORT_BYTES = 16 * MIB
+ROUND_BYTES = 4 * MIB
+READERS_BYTES = 44 * MIB
 
 _OPEN_FILES_MIN = 8
 """A file that needs more than this share of `READERS_BYTES` is copied to temporary files with small row groups."""
@@ -56,12 +55,22 @@ class _Run:
 
 
 class RunMerger:
-    """Sorts the rows of files by one or more `keys`, with temporary files in `folder`. Steps end with `throttle()`."""
+    """Sorts the rows of files by one or more `keys`, with temporary files in `folder`. Steps end with `throttle()`.
 
-    def __init__(self, schema: pa.Schema, keys: Sequence[str], folder: Path, throttle: Callable[[], None]) -> None:
+    `scale` multiplies all limits on bytes.
+    """
+
+    def __init__(
+        self, schema: pa.Schema, keys: Sequence[str], folder: Path, throttle: Callable[[], None], scale: int
+    ) -> None:
         self._schema = schema
         self._keys = keys
         self._throttle = throttle
+        self._scale = scale
+        self._batch_bytes = BATCH_BYTES * scale
+        self._sort_bytes = SORT_BYTES * scale
+        self._round_bytes = ROUND_BYTES * scale
+        self._readers_bytes = READERS_BYTES * scale
         self._open_files = ExitStack()
         self._temporary_paths = (str(folder / f"run-{number}.parquet") for number in itertools.count())
 
@@ -72,11 +81,11 @@ class RunMerger:
         """
         with self._open_files:
             for part in self._merge_runs(self._reduce_runs(self._make_runs(files))):
-                yield from part.to_batches(_count_rows_in(part, BATCH_BYTES))
+                yield from part.to_batches(_count_rows_in(part, self._batch_bytes))
                 del part
 
     def _read_file(self, path: str) -> Iterator[pa.RecordBatch]:
-        return self._open_files.enter_context(closing(read_batches(path, self._schema)))
+        return self._open_files.enter_context(closing(read_batches(path, self._schema, self._scale)))
 
     def _make_runs(self, files: Iterable[tuple[str, int]]) -> list[_Run]:
         runs = []
@@ -93,14 +102,14 @@ class RunMerger:
         """Return the file as a run, or None if it is small, unsorted, or needs too much memory to stay open."""
         if rows < LARGE_FILE_ROWS:
             return None
-        memory_bytes = estimate_reader_bytes(path)
-        if memory_bytes * _OPEN_FILES_MIN > READERS_BYTES or not self._is_file_sorted(path):
+        memory_bytes = estimate_reader_bytes(path, self._scale)
+        if memory_bytes * _OPEN_FILES_MIN > self._readers_bytes or not self._is_file_sorted(path):
             return None
         return _Run(self._read_file(path), rows, memory_bytes)
 
     def _is_file_sorted(self, path: str) -> bool:
         last_key: RowKey = ()
-        for batch in read_stored_batches(path, self._keys):
+        for batch in read_stored_batches(path, self._keys, self._scale):
             # A column that the file lacks is null in all its rows, so it does not affect their order.
             keys = [key for key in self._keys if key in batch.schema.names]
             columns = [batch.column(key) for key in keys]
@@ -114,7 +123,7 @@ class RunMerger:
         held: list[pa.RecordBatch] = []
         size = 0
         for batch in batches:
-            if size >= SORT_BYTES:
+            if size >= self._sort_bytes:
                 yield self._write_run([self._sort_and_clear(held)])
                 size = 0
                 self._throttle()
@@ -122,7 +131,7 @@ class RunMerger:
             size += count_bytes(batch)
         if held:
             rows = self._sort_and_clear(held)
-            yield _Run(iter(rows.to_batches(_count_rows_in(rows, BATCH_BYTES))), rows.num_rows, size)
+            yield _Run(iter(rows.to_batches(_count_rows_in(rows, self._batch_bytes))), rows.num_rows, size)
 
     def _sort_and_clear(self, batches: list[pa.RecordBatch]) -> pa.Table:
         rows = sort_rows(pa.Table.from_batches(batches), self._keys)
@@ -131,12 +140,12 @@ class RunMerger:
 
     def _reduce_runs(self, runs: list[_Run]) -> list[_Run]:
         """Merge as few and as small runs as possible, until all can be open at once."""
-        while len(runs) > 2 and (excess := sum(run.memory_bytes for run in runs) - READERS_BYTES) > 0:
+        while len(runs) > 2 and (excess := sum(run.memory_bytes for run in runs) - self._readers_bytes) > 0:
             runs.sort(key=lambda run: run.rows)
             totals = list(itertools.accumulate(run.memory_bytes for run in runs))
             # The result takes the place of one of them.
             needed = bisect_right(totals, excess + totals[0]) + 1
-            count = max(2, min(needed, bisect_right(totals, READERS_BYTES)))
+            count = max(2, min(needed, bisect_right(totals, self._readers_bytes)))
             runs = [self._write_run(self._merge_runs(runs[:count])), *runs[count:]]
         return runs
 
@@ -155,7 +164,7 @@ class RunMerger:
                 pq.write_table(
                     part,
                     file,
-                    row_group_size=_count_rows_in(part, ROUND_BYTES // 2),
+                    row_group_size=_count_rows_in(part, self._round_bytes // 2),
                     use_dictionary=texts,
                     column_encoding=dict.fromkeys(integers, "DELTA_BINARY_PACKED"),
                     compression="zstd",
@@ -163,7 +172,8 @@ class RunMerger:
                     write_statistics=False,
                     store_schema=False,
                 )
-        return _Run(self._read_and_delete(paths), rows, max(map(estimate_reader_bytes, paths), default=0))
+        memory_bytes = max((estimate_reader_bytes(path, self._scale) for path in paths), default=0)
+        return _Run(self._read_and_delete(paths), rows, memory_bytes)
 
     def _read_and_delete(self, paths: list[str]) -> Iterator[pa.RecordBatch]:
         for path in paths:
@@ -177,7 +187,7 @@ class RunMerger:
         unfinished: list[tuple[RowKey, int]] = [((), index) for index in range(len(cursors))]
         while unfinished:
             size = 0
-            while unfinished and (size < ROUND_BYTES or not unfinished[0][0]):
+            while unfinished and (size < self._round_bytes or not unfinished[0][0]):
                 index = heapq.heappop(unfinished)[1]
                 batch = cursors[index].read_batch()
                 if batch is not None:

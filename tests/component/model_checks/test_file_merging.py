@@ -19,6 +19,7 @@ from edgewater.limits import MIB
 from lake.compaction import batch_reading, file_merging, partial_folding, sorted_runs
 from lake.compaction.compaction_plan import FileStats
 from lake.compaction.file_merging import MergeInput, count_expired_rows, write_merged_file
+from lake.query import memory_budget
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.tables.parquet_writer import write_file
@@ -74,8 +75,9 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def shrink_limits(monkeypatch: pytest.MonkeyPatch, factor: int, rows: int) -> None:
     """Divide a small machine's limits on bytes by `factor`, and set those on rows."""
+    monkeypatch.setattr(file_merging, "is_machine_small", lambda: True)
     for name in ("BATCH_BYTES", "SORT_BYTES", "ROUND_BYTES", "READERS_BYTES"):
-        monkeypatch.setattr(sorted_runs, name, getattr(sorted_runs, name) // batch_reading.MEMORY_SCALE // factor)
+        monkeypatch.setattr(sorted_runs, name, getattr(sorted_runs, name) // factor)
     monkeypatch.setattr(batch_reading, "BATCH_BYTES", sorted_runs.BATCH_BYTES)
     monkeypatch.setattr(batch_reading, "_BATCH_ROWS_MIN", 1)
     monkeypatch.setattr(batch_reading, "_DICTIONARY_BYTES_MAX", 2 * MIB // factor)
@@ -84,6 +86,8 @@ def shrink_limits(monkeypatch: pytest.MonkeyPatch, factor: int, rows: int) -> No
 
 
 def choose_limits(monkeypatch: pytest.MonkeyPatch, draw: random.Random) -> None:
+    is_small = draw.random() < 0.75
+    monkeypatch.setattr(file_merging, "is_machine_small", lambda: is_small)
     batch_bytes = draw.choice([100, 400, 5000])
     monkeypatch.setattr(batch_reading, "BATCH_BYTES", batch_bytes)
     monkeypatch.setattr(batch_reading, "_BATCH_ROWS_MIN", 1)
@@ -251,6 +255,32 @@ def test_sorted_files_are_merged_without_temporary_files(tmp_path: Path, monkeyp
     for day in range(4):
         files.add(readings(range(day * 2000, (day + 1) * 2000), "abcd"))
     assert pq.read_metadata(files.merge()).num_rows == 32_000
+
+
+@pytest.mark.parametrize(
+    ("memory_mib", "text_type", "has_large_pieces"),
+    [(900, pa.string(), False), (3072, pa.string(), False), (3800, pa.string(), True), (3800, pa.binary(), False)],
+)
+def test_pieces_are_larger_only_on_a_large_machine_and_without_large_values(
+    memory_mib: int,
+    text_type: pa.DataType,
+    has_large_pieces: bool,
+    tmp_path: Path,
+    temporary: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(memory_budget, "read_memory_bytes", lambda: memory_mib * MIB)
+    rows = readings(range(400), "cba").cast(READINGS.set(3, pa.field("text", text_type)))
+    monkeypatch.setattr(sorted_runs, "SORT_BYTES", rows.nbytes)
+    files = Files(tmp_path, rows.schema)
+    for _ in range(3):
+        files.add(rows)
+    temporary_files = []
+
+    merged = files.merge(lambda: temporary_files.extend(temporary.glob("*/*.parquet")))
+
+    assert pq.read_metadata(merged).num_rows == 3600
+    assert (not temporary_files) == has_large_pieces
 
 
 def test_file_whose_row_groups_are_sorted_only_in_themselves_is_sorted(
