@@ -96,7 +96,7 @@ class SummaryWriter:
         columns = add_builtin_columns(table.columns, table.name)
         relation = Relation(table.name, columns, files, evolved=True, filesystem=storage.filesystem())
         rows_max = file.rows // SHRINKAGE_MIN
-        limits = QueryLimits(None, self._context.policy.memory_bytes, 1)
+        limits = QueryLimits(None, self._context.policy.choose_series_memory_bytes(), 1)
 
         def query(sql: str) -> pa.Table:
             return run_query([relation], sql, None, limits).arrow()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -9,13 +10,17 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
+from edgewater.errors import RejectError
+from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock
 from lake.compaction.batch_reading import read_batches
 from lake.compaction.compaction_plan import FILES_MIN
 from lake.damage.inspection import LakeInspector
-from lake.maintenance import summary_writer
+from lake.derived import evaluation
+from lake.maintenance import hourly_rollup, summary_writer
 from lake.maintenance.file_replacement import INPUT_CHECK_INTERVAL_S
 from lake.maintenance.scheduler import Maintenance
+from lake.tables.aggregate import partials_from
 from stream_jobs.worker.maintenance_thread import IDLE_S_MAX
 from tests.support.data.lake_log import AT_US
 from tests.support.data.lake_rows import readings
@@ -71,6 +76,37 @@ def test_long_merge_stops_early_only_if_one_of_its_files_is_removed(here, clock,
     assert (maintenance.report.given_up, maintenance.report.merges) == (is_overtaken, not is_overtaken)
     assert len(set(folder.glob("*.parquet")) - old_files) == (not is_overtaken)
     assert here.snapshot().rows("readings") == 10 * (FILES_MIN - is_overtaken)
+
+
+@pytest.mark.parametrize(("machine_mib", "limit_mib"), [(900, 256), (3000, 256), (4096, 512), (24_000, 3000)])
+def test_hours_get_more_memory_only_on_a_large_machine(here, monkeypatch, machine_mib, limit_mib):
+    for module in ("lake.query.memory_budget", "lake.maintenance.file_replacement"):
+        monkeypatch.setattr(f"{module}.read_memory_bytes", lambda: machine_mib * MIB)
+    evaluate_parts = Mock(wraps=evaluation.evaluate_parts)
+    monkeypatch.setattr(evaluation, "evaluate_parts", evaluate_parts)
+    monkeypatch.setattr(hourly_rollup, "SOURCE_ROWS_MIN", 1)
+    here.commit({"readings_1m": partials_from(readings(10))})
+    assert here.maintain() == ["readings_1h: refreshed"]
+    assert evaluate_parts.call_args.args[0].limits.result_bytes == limit_mib * MIB
+
+
+def test_hours_that_fail_after_long_work_get_a_tenth_of_the_time(here, clock, monkeypatch):
+    attempts_s = []
+
+    def fail_slowly(*_):
+        attempts_s.append(clock.monotonic_s())
+        clock.advance(100)
+        raise RejectError("out of memory")
+
+    monkeypatch.setattr(evaluation, "evaluate_parts", fail_slowly)
+    monkeypatch.setattr(hourly_rollup, "SOURCE_ROWS_MIN", 1)
+    here.commit({"readings_1m": partials_from(readings(10))})
+    maintenance = Maintenance(here._commits)
+    while clock.monotonic_s() < 2500:
+        with suppress(RejectError):
+            maintenance.step()
+        clock.advance(100)
+    assert attempts_s == [0, 1000, 2000]
 
 
 def merge_by_file(schema, *_):
