@@ -54,7 +54,7 @@ class MaintenanceThrottle:
             return CALM_SHARE
 
         doublings = min((self._clock.monotonic_s() - self._behind_since_s) // DOUBLING_S, _DOUBLINGS_MAX)
-        return min(1.0, CALM_SHARE * 2.0**doublings)
+        return min(1.0, CALM_SHARE * 2.0 ** int(doublings))
 
     def start_work(self) -> None:
         """Mark the start of a piece of work."""
