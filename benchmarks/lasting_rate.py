@@ -24,7 +24,8 @@ A rate is held if all of these are true:
 
 A reading's CPU time is that of the log and the workers, from when each series has a reading. Maintenance's is that of
 its thread, and is too low if files accumulate. Ten minutes understate it even otherwise, because few files reach their
-final size, and hours are stored only once. They overstate the bytes of the hours, and of the peer's index.
+final size, and hours are stored only once. They overstate the bytes of the hours, and of the peer's index. A long step
+of maintenance, such as storing an hour, counts only when it has ended.
 
 VictoriaMetrics (apt-get install victoria-metrics) gets the same readings by remote write. It has no reader and no
 alarms, answers before it has synced, and merges all its files before their bytes are counted.
