@@ -25,6 +25,7 @@ __all__ = [
     "extend_open_batch",
     "force_close",
     "install_fast_decoder",
+    "is_settled",
     "refresh_metadata",
     "request_rejoin",
     "set_linger",
@@ -234,6 +235,12 @@ def install_fast_decoder(consumer: Any) -> None:
 def request_rejoin(consumer: Any) -> None:
     """Make the next poll join the group again. kafka-python lacks the Java client's `enforceRebalance()`."""
     consumer._coordinator.request_rejoin()
+
+
+def is_settled(consumer: Any) -> bool:
+    """Return True if the next poll has neither to find the coordinator nor to join. No public name tells that."""
+    coordinator = consumer._coordinator
+    return not (coordinator.rejoining or coordinator.coordinator_unknown() or coordinator.need_rejoin())
 
 
 def continue_join(consumer: Any) -> bool:

@@ -44,7 +44,7 @@ from .kafka_python import (
     kafka_errors,
     translating_errors,
 )
-from .kafka_python_internals import continue_join, request_rejoin
+from .kafka_python_internals import continue_join, is_settled, request_rejoin
 
 __all__ = [
     "CLOSE_TIMEOUT_S",
@@ -238,7 +238,8 @@ class GroupMembership:
                 self._rejoin_if_outdated(consumer)
                 cpu_before_s = time.thread_time()
                 with joining_group(settings.group):
-                    consumer.poll(timeout_ms=_POLL_MS)
+                    # A settled member has nothing to wait for, and a poll that waits wakes two threads repeatedly.
+                    consumer.poll(timeout_ms=0 if is_settled(consumer) else _POLL_MS)
                 if time.thread_time() - cpu_before_s > _SPIN_CPU_S:
                     self._stopping.wait(_SPIN_BACKOFF_S)
                 # There is nothing to fetch. Also, while kafka-python spins, each iteration attaches an error and its
