@@ -28,7 +28,7 @@ _CUT_OFF_TIMEOUT_S = 10.0
 
 def check_still_first(stack: Stack) -> None:
     """Raise ReplacedError if this host has learned that it is replaced. With its own log, it disturbs no other."""
-    if stack.configuration.external_log:
+    if stack.stack_id:  # `external_log` would load the settings at each poll.
         check_not_replaced(stack.directory)
 
 
