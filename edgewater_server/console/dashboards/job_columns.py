@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from enum import StrEnum
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -35,7 +36,7 @@ from .document import NAME_CHARACTERS_MAX
 from .job_calendar import JobCalendar
 from .time_meaning import find_time_meaning
 
-__all__ = ["Bucket", "FileColumn", "JobTable", "list_job_columns", "list_job_names", "open_job_table"]
+__all__ = ["Bucket", "CellKind", "FileColumn", "JobTable", "list_job_columns", "list_job_names", "open_job_table"]
 
 BUCKETS_MAX = 100_000
 NAMES_MAX = 1000
@@ -56,6 +57,18 @@ class Bucket(NamedTuple):
     sum: float | None = None
     min: float | None = None
     max: float | None = None
+
+
+class CellKind(StrEnum):
+    """What a column of a Table holds."""
+
+    NUMBER = "number"
+    """Or booleans. A step's column may have some texts among them."""
+    TEXT = "text"
+    TIMESTAMP = "timestamp"
+    DATE = "date"
+    DURATION = "duration"
+    """Or a time of day."""
 
 
 class FileColumn(NamedTuple):
@@ -194,6 +207,29 @@ class JobTable:
                 cells.append(f"{self._select_typed_cell(name)} AS {quote_identifier(name)}")
         return f"SELECT {', '.join(cells)} {self._filter_span(devices, span, row_name)}"
 
+    def get_cell_kind(self, name: str) -> CellKind:
+        """Return the kind of a column of `build_table_sql()`."""
+        field = self._get_field(name)
+        if _list_number_cells(self._schema, field.name):
+            return CellKind.NUMBER
+        if self._is_shown_as_text(field):
+            return CellKind.TEXT
+        if pa.types.is_timestamp(field.type):
+            return CellKind.TIMESTAMP
+        return CellKind.DATE if pa.types.is_date(field.type) else CellKind.DURATION
+
+    def list_sort_keys(self, name: str) -> list[str]:
+        """Return the SQL by which a column of `build_table_sql()` is sorted. It is null for an empty cell and NaN."""
+        field = self._get_field(name)
+        cell = quote_identifier(field.name)
+        if not self._is_shown_as_text(field):
+            return [f"nullif({cell}, 'NaN')" if pa.types.is_floating(field.type) else cell]
+
+        text = f"nullif(lower({cell}), '')"
+        if self.get_cell_kind(name) == CellKind.NUMBER:
+            return [f"nullif(TRY_CAST({cell} AS DOUBLE), 'NaN')", text]
+        return [text]
+
     def count_rows(self, devices: set[str] | None, span: tuple[int, int], row_name: str | None) -> dict[str, int]:
         """Return the number of rows of each device that has any. None stands for all devices."""
         rows = self._filter_span(devices, span, row_name)
@@ -287,13 +323,17 @@ class JobTable:
             )
 
         column = quote_identifier(field.name)
-        siblings = [
-            cell for cell in _list_siblings(self._schema, field.name) if _is_scalar(self._schema.field(cell).type)
-        ]
-        if siblings or _is_text(field.type):
-            texts = ", ".join(f"{quote_identifier(cell)}::VARCHAR" for cell in (field.name, *siblings))
+        if self._is_shown_as_text(field):
+            cells = field.name, *self._list_scalar_siblings(field)
+            texts = ", ".join(f"{quote_identifier(cell)}::VARCHAR" for cell in cells)
             return f"left(coalesce({texts}), {TEXT_CHARACTERS_MAX})"
         return f"{column}::TIMESTAMPTZ" if pa.types.is_timestamp(field.type) else column
+
+    def _is_shown_as_text(self, field: pa.Field) -> bool:
+        return _is_text(field.type) or bool(self._list_scalar_siblings(field))
+
+    def _list_scalar_siblings(self, field: pa.Field) -> list[str]:
+        return [cell for cell in _list_siblings(self._schema, field.name) if _is_scalar(self._schema.field(cell).type)]
 
     def _select_cell(self, name: str, *, with_text: bool) -> tuple[str, bool]:
         """Return the SQL of a column's value, and whether that is a number."""

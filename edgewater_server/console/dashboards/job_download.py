@@ -22,6 +22,7 @@ from .document import ChartPanel, Dashboard, TablePanel, ValuePanel, get_row_nam
 from .fleet import Fleet
 from .job_columns import FileColumn, JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices, shows_text
+from .table_order import SortedTablePanel, apply_orders, check_order, sort_rows_sql
 from .table_panel import find_table_devices
 from .view import parse_view
 
@@ -51,7 +52,8 @@ class JobDownload:
     ) -> None:
         if params.get("stream"):
             raise RejectError("give either dashboard= or stream=")
-        panels = _choose_panels(dashboard, params.get("panel"))
+        panels = _choose_panels(apply_orders(dashboard, params), params.get("panel"))
+        check_order(panels[0])
         self._first = panels[0]
         self._panels = [panel for panel in panels if isinstance(panel, _JobPanel)]
         self._view = parse_view(params, dashboard)
@@ -86,7 +88,8 @@ class JobDownload:
         devices = find_table_devices(table, self.fleet, selector, self.span, row_name)
         if devices == set():
             return ""
-        return f"{table.build_table_sql(panel.columns, devices, self.span, row_name)} ORDER BY ALL"
+        sql = table.build_table_sql(panel.columns, devices, self.span, row_name)
+        return sort_rows_sql(table, sql, panel) if isinstance(panel, SortedTablePanel) else f"{sql} ORDER BY ALL"
 
     def _choose_columns(self, table: JobTable) -> list[FileColumn]:
         """Return a column of the file for each column and `name` that the panels show."""

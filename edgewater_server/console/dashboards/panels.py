@@ -74,6 +74,7 @@ from .job_delays import select_delays
 from .job_panels import JobPanelReader, TimeGrid
 from .map_panel import read_map_panel
 from .pacing import PAUSE_MAX_S
+from .table_order import check_order
 from .table_panel import read_table_panel
 from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
@@ -184,6 +185,7 @@ class _PanelReader:
                 case ChartPanel() | ValuePanel() if panel.stream:
                     return self._read_job_result(panel)
                 case TablePanel():
+                    check_order(panel)
                     return self._read_job_result(panel)
                 case ChartPanel():
                     return self._read_chart(panel)

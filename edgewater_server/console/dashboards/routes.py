@@ -5,7 +5,8 @@
     GET  /api/dashboard-export     the document as a file; ?id=
     GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to=, and one of
                                    &device= &site= &devices=; with &panels= only some, without waiting for slow ones;
-                                   see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone
+                                   see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone;
+                                   &sort.INDEX= sorts a Table; see table_order.py
     GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
     GET  /api/job-columns          the jobs' tables and views that panels can show, with their columns
     GET  /api/job-names            the values of the column `name` in one of them; ?stream=
@@ -47,6 +48,7 @@ from .groups import answer_in_groups
 from .pacing import CURRENT_LANE, RefreshPacer
 from .selection import Selection
 from .sharing import hide_selectors, is_shared, reduce_dashboard
+from .table_order import apply_orders
 from .view import parse_view
 
 if TYPE_CHECKING:
@@ -184,8 +186,9 @@ class _DashboardApi:
 
     async def get_data(self, request: DashboardRequest) -> DashboardResponse:
         stored, dashboard = await self._run_in_thread(lambda: self._open(request))
-        answer = await self._query(request, stored.id, dashboard)
-        return _respond({**_describe_revision(stored), **answer, "downloads": group_job_panels(dashboard)})
+        answer = await self._query(request, stored.id, apply_orders(dashboard, request.params))
+        document = {**_describe_revision(stored), "dashboard": _present(request, dashboard)}
+        return _respond({**document, **answer, "downloads": group_job_panels(dashboard)})
 
     async def get_selection(self, request: DashboardRequest) -> DashboardResponse:
         try:
@@ -230,9 +233,8 @@ class _DashboardApi:
         return _respond(await self._pacer.get_answer("overview", key, compute, CURRENT_LANE, request.limited_viewer))
 
     async def post_preview(self, request: DashboardRequest) -> DashboardResponse:
-        return _respond(
-            await self._query(request, "", decode_dashboard(bytes((await _read_change(request)).dashboard)))
-        )
+        dashboard = decode_dashboard(bytes((await _read_change(request)).dashboard))
+        return _respond({"dashboard": _present(request, dashboard), **await self._query(request, "", dashboard)})
 
     def _list_job_delays(self) -> list[Delay]:
         report = self._poller.get_status()
@@ -259,12 +261,10 @@ class _DashboardApi:
             return await self._pacer.get_answer(dashboard_id, key, lambda: compute(part), lane, request.limited_viewer)
 
         if "panels" in request.params:
-            answer = await answer_in_groups(
+            return await answer_in_groups(
                 dashboard.panels, request.params["panels"], query, is_limited=request.visible is not None
             )
-        else:
-            answer = await query(dashboard.panels, "sql")
-        return {"dashboard": _present(request, dashboard), **answer}
+        return await query(dashboard.panels, "sql")
 
     async def post_save(self, request: DashboardRequest) -> DashboardResponse:
         change = await _read_change(request)

@@ -3,7 +3,7 @@
 Guarantees: the answer has only `ts`, `device` and the columns that the panel names, and only devices that the viewer
 may see. It names no table, but an error may, so the caller must conceal it.
 
-Limits: the ROWS_MAX newest rows. The download has all of them.
+Limits: the first ROWS_MAX rows in the viewer's order, or else the newest. The download has all of them.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from .document import TablePanel, get_row_name, get_stream
 from .fleet import Fleet
 from .job_columns import JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices
+from .table_order import SortedTablePanel, sort_rows_sql
 from .view import View
 
 __all__ = ["find_table_devices", "read_table_panel"]
@@ -40,7 +41,8 @@ def read_table_panel(
 
     devices = find_table_devices(table, fleet, (panel.selection or view.selection).to_selector(), span, row_name)
     sql = table.build_table_sql(panel.columns, devices, span, row_name)
-    rows = table.query(f"{sql} ORDER BY ALL DESC LIMIT {ROWS_MAX}", {})
+    sql = sort_rows_sql(table, sql, panel) if isinstance(panel, SortedTablePanel) else f"{sql} ORDER BY ALL DESC"
+    rows = table.query(f"{sql} LIMIT {ROWS_MAX}", {})
     count = len(rows) if len(rows) < ROWS_MAX else sum(table.count_rows(devices, span, row_name).values())
 
     # The cells are escaped, so the ids are sent beside them.
@@ -61,7 +63,10 @@ def read_table_panel(
         table.calendar.explain_zones(*span),
     ]
     return {
-        "columns": [{"name": field.name, "number": is_number(field.type)} for field in fields],
+        "columns": [
+            {"name": field.name, "number": is_number(field.type), "kind": table.get_cell_kind(field.name)}
+            for field in fields
+        ],
         "rows": [{"device": device, "cells": row} for device, row in zip(ids, cells, strict=True)],
         "devices": descriptions,
         "more": count - len(rows),
