@@ -5,8 +5,8 @@
     GET  /api/dashboard-export     the document as a file; ?id=
     GET  /api/dashboard-data       the document and its panels' data; ?id= &last= or &from= &to=, and one of
                                    &device= &site= &devices=; with &panels= only some, without waiting for slow ones;
-                                   see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone;
-                                   &sort.INDEX= sorts a Table; see table_order.py
+                                   see groups.py. &rows= is the number of devices in a panel, and &zone= the page's zone
+                                   of times. &sort.INDEX= sorts a Table; see table_order.py
     GET  /api/selection            the number of devices that a selector matches, or its `problem`; ?devices=
     GET  /api/job-columns          the jobs' tables and views that panels can show, with their columns
     GET  /api/job-names            the values of the column `name` in one of them; ?stream=

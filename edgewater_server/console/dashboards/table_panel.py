@@ -8,10 +8,13 @@ Limits: the first ROWS_MAX rows in the viewer's order, or else the newest. The d
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
 
+from edgewater.text.numbers import format_exact
 from lake.devices.selector import ALL, Selector
 from lake.output.output_formats import format_cells, is_number
 from lake.query.engine import QueryLimits
@@ -19,20 +22,56 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .document import TablePanel, get_row_name, get_stream
 from .fleet import Fleet
-from .job_columns import JobTable, open_job_table
+from .job_columns import CellKind, JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices
 from .table_order import SortedTablePanel, sort_rows_sql
+from .urgency import compare_with_limits
 from .view import View
 
 __all__ = ["find_table_devices", "read_table_panel"]
 
 ROWS_MAX = 200
 
+_Limits = tuple[float | None, float | None]
+"""The low and the high limit."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Column:
+    name: str
+    number: bool
+    """Whether it has nothing but numbers."""
+    kind: CellKind
+
+
+@dataclass(frozen=True, slots=True)
+class _Device:
+    """A device's label, and its unit and limits for each column."""
+
+    label: str
+    units: list[str]
+    limits: list[_Limits]
+
+
+@dataclass(slots=True)
+class _Row:
+    device: str
+    cells: list[str]
+    states: list[str]
+    """For each cell, the result of `compare_with_limits()`."""
+
+    def judge_cell(self, index: int, value: float | None, limits: _Limits) -> None:
+        """Compare the stored value with its limits. Show all its digits if the rounded text would contradict that."""
+        state = self.states[index] = compare_with_limits(value, *limits)
+        shown = _to_number(self.cells[index])
+        if value is not None and shown is not None and compare_with_limits(shown, *limits) != state:
+            self.cells[index] = format_exact(value)
+
 
 def read_table_panel(
     snapshot: InternalSnapshot, fleet: Fleet, view: View, span: tuple[int, int], panel: TablePanel, limits: QueryLimits
 ) -> dict[str, Any]:
-    """Return the rows as texts, and their devices' labels and units. Raise RejectError if they cannot be read."""
+    """Return the rows as texts, and their devices' labels, units and limits. Raise RejectError if that fails."""
     stream, row_name = get_stream(panel), get_row_name(panel)
     local_snapshot = snapshot.with_timezone(view.timezone)
     table = open_job_table(snapshot, stream, limits, local_snapshot.timezone)
@@ -47,15 +86,15 @@ def read_table_panel(
 
     # The cells are escaped, so the ids are sent beside them.
     ids = rows["device"].to_pylist()
-    cells = format_cells(_change_zone(rows.drop_columns("device"), local_snapshot.timezone))
-    fields = [field for field in rows.schema if field.name != "device"]
-    descriptions = {
-        device: {
-            "label": fleet.get_label(device),
-            "units": [fleet.get_unit(device, field.name, stream) for field in fields],
-        }
-        for device in set(ids)
-    }
+    values = _change_zone(rows.drop_columns("device"), local_snapshot.timezone)
+    columns = [_Column(field.name, is_number(field.type), table.get_cell_kind(field.name)) for field in values.schema]
+    devices_by_id = {device: _describe_device(fleet, device, stream, columns) for device in set(ids)}
+
+    listed = [_Row(device, cells, [""] * len(cells)) for device, cells in zip(ids, format_cells(values), strict=True)]
+    for index, column in enumerate(columns):
+        if column.kind == CellKind.NUMBER:
+            for row, value in zip(listed, values[index].to_pylist(), strict=True):
+                row.judge_cell(index, _to_number(value), devices_by_id[row.device].limits[index])
 
     notes = [
         fleet.explain(panel.selection) if not ids and fleet.visible is None else "",
@@ -63,12 +102,9 @@ def read_table_panel(
         table.calendar.explain_zones(*span),
     ]
     return {
-        "columns": [
-            {"name": field.name, "number": is_number(field.type), "kind": table.get_cell_kind(field.name)}
-            for field in fields
-        ],
-        "rows": [{"device": device, "cells": row} for device, row in zip(ids, cells, strict=True)],
-        "devices": descriptions,
+        "columns": columns,
+        "rows": listed,
+        "devices": devices_by_id,
         "more": count - len(rows),
         "note": " ".join(filter(None, notes)),
     }
@@ -84,6 +120,20 @@ def find_table_devices(
         return None
     # A pattern also matches devices that only the job's rows name.
     return {device for device in table.count_rows(None, span, row_name) if fleet.is_selected(selector, device)}
+
+
+def _describe_device(fleet: Fleet, device: str, stream: str, columns: list[_Column]) -> _Device:
+    units = [fleet.get_unit(device, column.name, stream) for column in columns]
+    limits = [fleet.get_limits(device, column.name, stream) for column in columns]
+    return _Device(fleet.get_label(device), units, limits)
+
+
+def _to_number(value: float | Decimal | str | None) -> float | None:
+    """Return a cell's number, if it has one. A column with values of several types has them all as texts."""
+    try:
+        return None if value is None else float(value)
+    except ValueError:
+        return None
 
 
 def _change_zone(rows: pa.Table, zone: str) -> pa.Table:
