@@ -489,12 +489,19 @@ declare namespace Api {
   interface TableRow {
     device: string;
     cells: string[];
+    /** How each cell's stored value compares with the device's limits. */
+    states: ("low" | "high" | "ok" | "")[];
+  }
+  interface TableColumn {
+    name: string;
+    number: boolean;
+    kind: "number" | "text" | "timestamp" | "date" | "duration";
   }
   interface TableResult extends Computed {
     /** The first is `ts`. */
-    columns: QueryResult["columns"];
+    columns: TableColumn[];
     rows: TableRow[];
-    devices: Record<string, { label: string; units: string[] }>;
+    devices: Record<string, { label: string; units: string[]; limits: [number | null, number | null][] }>;
     note: string;
     more: number;
   }

@@ -144,7 +144,7 @@ def test_editor_adds_both_panels_and_no_request_leaves_the_console(browser, stac
     select_option(browser, "#source", "trips (job billing)")
     for column in TRIPS["columns"]:
         choose(browser, ".chips", column)
-        wait_for_text(browser, ".preview thead", column)
+        wait_for_text(browser, ".preview thead", column.replace("_", " "))
     browser.picture(tmp_path / "panels-editor-table-form.png")
     click(browser, "#panel-form .bar > button.main")
 

@@ -24,7 +24,8 @@ export function getSavedRange({ range, last_s: lastS }) {
 
 /** @param {Api.Panel} panel */
 export function getPanelTitle({ title, kind, readings, reading, columns, name }) {
-  const subject = [(readings ?? columns)?.join(", ") ?? reading, name && `(${name})`].filter(Boolean).join(" ");
+  const names = readings?.join(", ") ?? columns?.join(", ").replaceAll("_", " ");
+  const subject = [names ?? reading, name && `(${name})`].filter(Boolean).join(" ");
   if (kind === "total") {
     return title || `${subject} in this time range`;
   }

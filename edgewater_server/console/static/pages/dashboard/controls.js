@@ -24,7 +24,8 @@ const SELECTOR_SIGNS = /^all$|[*?[=,]/;
 export function useView() {
   const params = useUrlParams();
   const selection = Object.fromEntries([...params].filter(([key]) => SELECTION_KEYS.includes(key)));
-  return { range: parseRange(params), selection, showsAll: params.has("all") };
+  const orders = Object.fromEntries([...params].filter(([key]) => key.startsWith("sort.")));
+  return { range: parseRange(params), selection, showsAll: params.has("all"), orders };
 }
 
 /** @param {Api.DashboardData} answer */
@@ -135,8 +136,8 @@ export function SharedTables({ panels }) {
 
 /** @param {{ id: string, dashboard: Api.Dashboard, onClose: () => void }} props */
 export function ShareDialog({ id, dashboard, onClose }) {
-  const { range, selection, showsAll } = useView();
-  const params = { id, ...range, ...selection, ...(showsAll && { all: "" }) };
+  const { range, selection, showsAll, orders } = useView();
+  const params = { id, ...range, ...selection, ...orders, ...(showsAll && { all: "" }) };
   const exportUrl = buildUrl("api/dashboard-export", { id });
   const audience = dashboard.shared
     ? "Each customer sees their own devices."

@@ -12,10 +12,11 @@ import { ROWS_MAX } from "./panels/show_all.js";
 
 /** @import { ApiError } from "../../shared/api.js" */
 /** @import { TimeRange } from "../../shared/time_range.js" */
+/** @typedef {Record<string, string>} Params */
 /** @typedef {{ device?: string, site?: string, devices?: string }} Selection */
 /**
  * What is missing comes from the dashboard.
- * @typedef {{ range: TimeRange | null, selection: Selection, showsAll?: boolean }} View
+ * @typedef {{ range: TimeRange | null, selection: Selection, showsAll?: boolean, orders?: Params }} View
  */
 /** @typedef {{ id: string } | { dataKeys: string[] }} Source A stored dashboard, or the panels of an unsaved one. */
 
@@ -36,11 +37,11 @@ const RETRY_S = 3;
  * @param {string} panels
  * @returns {Promise<Api.DashboardData>}
  */
-function request(source, { range, selection, showsAll }, panels) {
+function request(source, { range, selection, showsAll, orders }, panels) {
   const times = range && !("last" in range) ? resolveNow(range) : range;
   const params = { ...times, ...selection, ...(showsAll && { rows: ROWS_MAX }), zone, panels };
   if ("id" in source) {
-    return get("dashboard-data", { id: source.id, ...params });
+    return get("dashboard-data", { id: source.id, ...params, ...orders });
   }
   const dashboard = { ...NEW_DASHBOARD, name: "Preview", panels: source.dataKeys.map((key) => JSON.parse(key)) };
   return post("dashboard-preview", { dashboard }, params);
@@ -48,11 +49,13 @@ function request(source, { range, selection, showsAll }, panels) {
 
 /**
  * A limited viewer gets panels without their tables and selectors, so two that look equal can have different data.
+ * So can two Tables of a stored dashboard, by their orders.
  * @param {Api.Panel} panel
- * @param {number | undefined} index
+ * @param {Api.DashboardData} [answer]
  */
-function getResultKey(panel, index) {
-  return isLimited ? `${index} ${getDataKey(panel)}` : getDataKey(panel);
+function getResultKey(panel, answer) {
+  const needsIndex = isLimited || (answer?.id && panel.kind === "table");
+  return (needsIndex ? `${answer?.dashboard.panels.indexOf(panel)} ` : "") + getDataKey(panel);
 }
 
 /**
@@ -64,7 +67,8 @@ function getResultKey(panel, index) {
 function mergeAnswer(board, answer, viewKey) {
   /** @type {Board["results"]} */
   const results = new Map();
-  for (const [index, key] of answer.dashboard.panels.map(getResultKey).entries()) {
+  for (const [index, panel] of answer.dashboard.panels.entries()) {
+    const key = getResultKey(panel, answer);
     const result = answer.panels[index];
     const entry = result && !("pending" in result) ? { result, viewKey } : (results.get(key) ?? board.results.get(key));
     if (entry) {
@@ -153,7 +157,7 @@ export function useBoard(source, view) {
    * @param {Api.Panel} panel
    */
   const getData = (panel) => {
-    const entry = board.results.get(getResultKey(panel, board.answer?.dashboard.panels.indexOf(panel)));
+    const entry = board.results.get(getResultKey(panel, board.answer));
     return { result: entry?.result, isLoading: entry?.viewKey !== viewKey, answer: board.answer };
   };
   return { ...board, getData, reload: () => setReloads((count) => count + 1) };

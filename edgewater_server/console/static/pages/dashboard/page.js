@@ -19,6 +19,7 @@ import { DelayBanner, WallStatus } from "./freshness.js";
 import { Panel } from "./panel.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
+/** @import { View } from "./data.js" */
 /** @import { Original } from "./editor.js" */
 
 const POINTER_SHOWN_MS = 3000;
@@ -54,11 +55,12 @@ function LeaveWallButton() {
 /**
  * Offer a file for each table of a job, under the titles of its panels. Readings come first if a panel shows some.
  * @param {Api.DashboardData} answer
+ * @param {View} view
  */
-function listDownloads({ id, dashboard: { panels }, downloads = [] }) {
+function listDownloads({ id, dashboard: { panels }, downloads = [] }, { orders }) {
   const results = downloads.map((indexes) => ({
     name: [...new Set(indexes.map((index) => getPanelTitle(panels[index])))].join(", "),
-    params: { dashboard: id, panel: String(indexes[0]) },
+    params: { dashboard: id, panel: String(indexes[0]), ...orders },
   }));
   const showsReadings = panels.some(
     (panel, index) => (panel.reading || panel.readings || panel.latitude) && !downloads.flat().includes(index),
@@ -82,7 +84,7 @@ function ViewerButtons({ answer, range, focusesEdit, onEdit }) {
         range=${range}
         selection=${{ device, site, devices }}
         label=${describeSelection(answer)}
-        contents=${listDownloads(answer)}
+        contents=${listDownloads(answer, useView())}
       />
       <${Button} id="share" onClick=${() => setSharing(true)}>Share<//>
       ${useIsEditor() && html`<${Button} id="edit" onClick=${onEdit}>Edit<//>`}
@@ -108,6 +110,20 @@ function Grid({ panels, board, isWall }) {
   `;
 }
 
+/**
+ * An old link or an edit can leave an order whose column is gone, and the server would refuse it for good.
+ * @param {View} view
+ * @param {Api.Panel[]} panels
+ */
+function dropStaleOrders({ orders = {} }, panels) {
+  for (const [key, order] of Object.entries(orders)) {
+    const columns = panels[Number(key.split(".")[1])]?.columns;
+    if (!columns || !["ts", ...columns].includes(order.replace(/^\w+:/, ""))) {
+      changeUrl([key]);
+    }
+  }
+}
+
 /** @param {{ id: string, wasEdited: boolean, editorError?: Error, onEdit: (original: Original) => void }} props */
 function Viewer({ id, wasEdited, editorError, onEdit }) {
   const view = useView();
@@ -116,6 +132,7 @@ function Viewer({ id, wasEdited, editorError, onEdit }) {
   const isWall = useUrlParams().has("wall") && Boolean(answer);
   useBodyClass("wall", isWall);
   usePageTitle(answer?.dashboard.name);
+  useLayoutEffect(() => answer && dropStaleOrders(view, answer.dashboard.panels), [answer]);
 
   if (!answer) {
     const failure = html`

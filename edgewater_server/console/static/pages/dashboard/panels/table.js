@@ -1,58 +1,151 @@
-// The panel with a job's rows.
+// The panel with a job's rows. The server sorts them, because the page has only the first. The URL holds the order.
 
-import { formatFixed } from "../../../shared/numbers.js";
+import { Button, handleValue } from "../../../shared/controls.js";
+import { formatValue } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
 import { loadStyles } from "../../../shared/styles.js";
 import { Table } from "../../../shared/table.js";
-import { deviceLink, onPhone, safeText } from "../../../shared/text.js";
-import { zone } from "../../../shared/time.js";
+import { deviceLink, mark, onPhone, safeText } from "../../../shared/text.js";
+import { changeUrl, useUrlParams } from "../../../shared/url.js";
 import { Body, emptyNote } from "./body.js";
-import { makeCellFormat, parseNumber } from "./cells.js";
+import { chooseFormat } from "./table_cells.js";
 
 /** @import { Column } from "../../../shared/table.js" */
+/** @typedef {{ order: string, choose: (order: string) => void }} Sorting An order is `asc:COLUMN` or `desc:COLUMN`. */
 
-const DECIMALS = [0, 1, 2, 3, 4, 5, 6];
+const NEWEST_FIRST = "desc:ts";
+/** The directions of each kind of column, beginning with that of the first click. */
+const DIRECTIONS = {
+  number: { desc: "highest first", asc: "lowest first" },
+  duration: { desc: "highest first", asc: "lowest first" },
+  timestamp: { desc: "newest first", asc: "oldest first" },
+  date: { desc: "newest first", asc: "oldest first" },
+  text: { asc: "A to Z", desc: "Z to A" },
+};
 
 await loadStyles(new URL("../../../styles/table_panel.css", import.meta.url));
 
-/**
- * Return the format of a column. One that the job has rounded, such as a price, keeps all its decimals.
- * @param {Api.TableResult} result
- * @param {number} index
- * @returns {(text: string) => string}
- */
-function chooseFormat({ columns, rows }, index) {
-  const cells = rows.map((row) => row.cells);
-  const numbers = columns[index].number ? cells.flatMap((row) => parseNumber(row[index]) ?? []) : [];
-  const isRoundedTo = (/** @type {number} */ count) =>
-    numbers.every((number) => Number(number.toFixed(count)) === Number(number.toPrecision(12)));
-  const decimals = DECIMALS.find(isRoundedTo);
-  if (!decimals) {
-    return makeCellFormat({ columns, rows: cells }, index, zone);
-  }
-  return (text) => (parseNumber(text) == null ? text : formatFixed(parseNumber(text), decimals));
+/** @param {Api.TableColumn} column */
+function getHeading({ name }) {
+  return name === "ts" ? "time" : name.replaceAll("_", " ").trim() || name;
 }
 
-/** @param {{ result: Api.TableResult }} props */
-export default function TablePanel({ result }) {
-  const { rows, devices, more, note } = result;
+/** @param {Api.TableColumn} column */
+function listOrders({ name, kind }) {
+  return Object.entries(DIRECTIONS[kind]).map(([direction, words]) => ({ order: `${direction}:${name}`, words }));
+}
+
+/**
+ * Return null in the editor, whose panels have no place in a stored dashboard yet.
+ * @param {Api.Panel} panel
+ * @param {Api.DashboardData | undefined} answer
+ * @returns {Sorting | null}
+ */
+function useSorting(panel, answer) {
+  const params = useUrlParams();
+  if (!answer?.id) {
+    return null;
+  }
+  const index = answer.dashboard.panels.indexOf(panel);
+  const key = `sort.${index}`;
+  const choose = (/** @type {string} */ order) => {
+    changeUrl([key], order === NEWEST_FIRST ? {} : { [key]: order });
+    document.getElementById("board")?.children[index].querySelector(".content")?.scrollTo({ top: 0 });
+  };
+  return { order: params.get(key) ?? NEWEST_FIRST, choose };
+}
+
+/**
+ * @param {Api.TableColumn} column
+ * @param {Sorting | null} sorting
+ * @returns {Pick<Column<Api.TableRow>, "heading" | "sort">}
+ */
+function describeHeader(column, sorting) {
+  const heading = safeText(getHeading(column));
+  if (!sorting) {
+    return { heading };
+  }
+  const [first, second] = listOrders(column);
+  const next = sorting.order === first.order ? second : first;
+  const onClick = () => sorting.choose(next.order);
+  const button = html`<${Button} class="sort" title="Sort: ${next.words}" onClick=${onClick}>${heading}<//>`;
+
+  const isSorted = [first.order, second.order].includes(sorting.order);
+  const direction = sorting.order.startsWith("asc:") ? "ascending" : "descending";
+  return { heading: [button, onPhone(heading)], sort: isSorted ? direction : undefined };
+}
+
+/** @param {{ columns: Api.TableColumn[], sorting: Sorting }} props */
+function SortMenu({ columns, sorting }) {
+  const options = columns.flatMap((column) =>
+    listOrders(column).map(({ order, words }) => html`<option value=${order}>${getHeading(column)}, ${words}</option>`),
+  );
+  return html`
+    <label class="sort-menu">
+      Sort by
+      <select value=${sorting.order} onChange=${handleValue(sorting.choose)}>${options}</select>
+    </label>
+  `;
+}
+
+/**
+ * Return which limit a cell is beyond, or nothing if it is within them.
+ * @param {Api.TableRow["states"][number]} state
+ * @param {(number | null)[]} limits
+ */
+function describeExcess(state, [low, high]) {
+  if (state === "low") {
+    return `below the limit of ${formatValue(low, [low])}`;
+  }
+  return state === "high" ? `above the limit of ${formatValue(high, [high])}` : "";
+}
+
+/**
+ * @param {Api.TableResult} result
+ * @param {number} index
+ * @returns {(row: Api.TableRow) => Children}
+ */
+function makeCellView({ columns, rows, devices }, index) {
+  const texts = rows.map(({ cells }) => cells[index]);
+  const format = chooseFormat(columns[index], texts);
+
+  return ({ device, cells, states }) => {
+    const text = cells[index];
+    if (!text) {
+      return null;
+    }
+    const unit = devices[device].units[index];
+    const limits = devices[device].limits[index];
+    const excess = describeExcess(states[index], limits);
+    return html`
+      ${index > 0 && onPhone([safeText(getHeading(columns[index])), " "])}
+      <span class=${excess && "outside"} title=${excess ? `${text}, ${excess}` : text}>
+        ${excess && mark("bad")}${safeText(format(text, limits))}${unit && [" ", html`<small>${safeText(unit)}</small>`]}
+      </span>
+      ${excess && html`<span class="unseen">, ${excess}</span>`}
+    `;
+  };
+}
+
+/** @param {{ panel: Api.Panel, result: Api.TableResult, answer?: Api.DashboardData }} props */
+export default function TablePanel({ panel, result, answer }) {
+  const { columns, rows, devices, more, note } = result;
+  const sorting = useSorting(panel, answer);
+
   /** @type {Column<Api.TableRow>[]} */
-  const [time, ...named] = result.columns.map(({ name, number }, index) => {
-    const format = chooseFormat(result, index);
-    const cell = (/** @type {Api.TableRow} */ { device, cells: { [index]: text } }) => {
-      const unit = text && devices[device].units[index];
-      const suffix = unit && [" ", html`<small>${safeText(unit)}</small>`];
-      const label = text && index > 0 && onPhone([safeText(name), " "]);
-      return html`${label}<span title=${text}>${safeText(format(text))}${suffix}</span>`;
-    };
-    return { heading: index ? safeText(name) : "time", isNumber: number, isShort: number || !index, cell };
-  });
+  const [time, ...named] = columns.map((column, index) => ({
+    ...describeHeader(column, sorting),
+    isNumber: column.number,
+    isShort: column.number || !index,
+    cell: makeCellView(result, index),
+  }));
   const deviceColumn = {
     heading: "device",
     cell: (/** @type {Api.TableRow} */ { device }) => deviceLink(device, devices[device].label),
   };
   const table = html`<${Table} label="Rows" columns=${[time, deviceColumn, ...named]} rows=${rows} />`;
   return html`
+    ${sorting && rows.length > 0 && html`<${SortMenu} columns=${columns} sorting=${sorting} />`}
     <${Body} source=${result} leftOut=${more} notes=${[more > 0 && "The download has all rows.", note]}>
       ${rows.length ? table : emptyNote("No rows in this time range")}
     <//>

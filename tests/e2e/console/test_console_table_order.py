@@ -1,0 +1,121 @@
+"""A customer finds the deliveries that got too warm, in a real browser."""
+
+import csv
+import time
+from datetime import UTC, datetime
+
+import pyarrow as pa
+import pytest
+
+from edgewater_server import password_files
+from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console_users import ConsoleUsers, set_password
+from lake.commits import open_commits
+from stream_jobs.engine.registration import register_job
+from tests.e2e.console.plant import register
+from tests.e2e.console.test_console_customers import PASSWORD, select_option, sign_in
+from tests.e2e.console.test_console_dashboards import LAPTOP, PHONE, call, choose, list_texts, open_dashboard
+from tests.e2e.console.test_console_layout import list_violations
+from tests.e2e.console.test_console_states import click, press
+from tests.support.data.registered_jobs import add_step, build_job
+from tests.support.fakes.fake_stack import FakeStack
+from tests.support.required import requires
+from tests.support.services.browser import wait_for_download
+
+TABLET = 800, 1000
+TABLE = {"kind": "table", "stream": "stops", "columns": ["max_temp", "shop_name"], "width": 12, "height": 3}
+OLD_TEMPERATURES = {("oak-van", 240): 11.5, ("oak-truck", 241): 9.0, ("oak-van", 242): 8.1, ("elm-van", 243): 30.0}
+"""By device and hours ago. They are not among the 200 newest rows."""
+
+
+def write_stops(directory, temperatures):
+    now_s = int(time.time())
+    rows = [
+        {"device": device, "ts": datetime.fromtimestamp(now_s - 3600 * hours, UTC), "max_temp": value}
+        | {"shop_name": f"shop_{hours}"}
+        for (device, hours), value in temperatures.items()
+    ]
+    with open_commits(directory / "lake", create=True) as commits:
+        commits.write({"stops": pa.Table.from_pylist(rows)})
+
+
+@pytest.fixture
+def stack(tmp_path):
+    usual = {("oak-van", hours): 3 + hours % 40 / 10 for hours in range(2, 230)}
+    write_stops(tmp_path, usual | OLD_TEMPERATURES | {("oak-van", 244): -1.0, ("oak-van", 245): None})
+    with open_commits(tmp_path / "lake") as commits:
+        register_job(commits, add_step(build_job("deliveries", "view", warm="SELECT max_temp FROM stops"), "stops"))
+
+    oak = {"site": "oak", "max_temp.unit": "°C", "max_temp.low": "2"}
+    register(tmp_path, {"oak-van": oak | {"max_temp.high": "8"}, "oak-truck": oak | {"max_temp.high": "10"}})
+    with FakeStack(tmp_path) as fake_stack:
+        yield fake_stack
+
+
+def wait_for_first_shop(browser, hours):
+    browser.until(f"$('.panel:not(.outdated) tbody td:last-child [title]')?.textContent === 'shop_{hours}'")
+
+
+def list_marked(browser):
+    return list_texts(browser, "td [title]:has(.mark.bad)")
+
+
+def test_customer_sorts_the_warm_deliveries_to_the_top_and_sees_them_marked(browser, stack, tmp_path, monkeypatch):
+    requires("node-modules")
+    document = {"version": 9, "name": "Deliveries", "shared": True, "last_s": 30 * 86_400, "panels": [TABLE]}
+    identifier = call(stack, "do/save-dashboard", {"dashboard": document})["id"]
+    monkeypatch.setattr(password_files, "_SCRYPT_MEMORY", {"n": 2, "r": 1})
+    set_password(tmp_path, "oak", PASSWORD, devices="site=oak")
+    stack.console.app.access = Authenticator(ConsoleUsers(tmp_path))
+    sign_in(browser, stack, "oak")
+
+    # The link is from a time when the panel had another column.
+    open_dashboard(browser, stack, f"{identifier}&sort.0=desc:margin", LAPTOP)
+    wait_for_first_shop(browser, 2)
+    assert list_texts(browser, "th button") == ["time", "max temp", "shop name"]
+    assert browser.value(r"/^\d+ \w+, \d\d:\d\d$/.test($('tbody td').textContent)")
+    assert list_marked(browser) == []
+
+    browser.value("$('th button').focus()")
+    press(browser, "Tab")
+    press(browser, "Enter")
+    wait_for_first_shop(browser, 240)
+    assert list_marked(browser) == ["11.5 °C", "8.1 °C"]
+    assert list_texts(browser, "td .unseen") == [", above the limit of 8"] * 2
+    assert list_violations(browser) == []
+
+    write_stops(tmp_path, {("oak-van", 1): 14.2})
+    wait_for_first_shop(browser, 1)
+    assert list_marked(browser) == ["14.2 °C", "11.5 °C", "8.1 °C"]
+    assert browser.value("document.activeElement.closest('th').ariaSort") == "descending"
+    browser.picture(tmp_path / "table-sorted-wide.png")
+
+    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path / "downloads"))
+    click(browser, "#download")
+    choose(browser, "#downloading", "CSV")
+    _, *rows = csv.reader(wait_for_download(tmp_path / "downloads", "*.csv").read_text("utf-8-sig").splitlines())
+    assert [row[2] for row in (*rows[:4], *rows[-2:])] == ["14.2", "11.5", "9", "8.1", "-1", ""]
+
+    sorted_query = browser.value("location.search").removeprefix("?id=")
+    for name, size in {"tablet": TABLET, "phone": PHONE}.items():
+        open_dashboard(browser, stack, sorted_query, size)
+        wait_for_first_shop(browser, 1)
+        assert browser.value("['td .mark', '.sort-menu'].every((selector) => $(selector).checkVisibility())")
+        assert browser.value("findClippedTexts()") == []
+        browser.picture(tmp_path / f"table-sorted-{name}.png")
+
+    select_option(browser, ".sort-menu select", "max temp, lowest first")
+    wait_for_first_shop(browser, 244)
+    assert list_marked(browser) == ["-1.0 °C"]
+    assert (list_violations(browser), browser.errors) == ([], [])
+
+
+def test_two_equal_tables_keep_their_own_orders(browser, stack):
+    document = {"version": 9, "name": "Deliveries", "last_s": 30 * 86_400, "panels": [TABLE | {"width": 6}] * 2}
+    identifier = call(stack, "do/save-dashboard", {"dashboard": document})["id"]
+    open_dashboard(browser, stack, f"{identifier}&sort.1=desc:max_temp", LAPTOP)
+    browser.until("document.querySelectorAll('.panel tbody').length === 2")
+    assert list_texts(browser, "tr:first-child > td:last-child > [title]") == ["shop_2", "shop_243"]
+    assert browser.value(
+        "[...document.querySelectorAll('.content')].every((box) => box.scrollWidth <= box.clientWidth)"
+    )
