@@ -81,6 +81,7 @@ def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
     else:
         device, kind = _find_device_eui(event), _classify_event(event)
     time = event.get("time") or event.get("timestamp") or event.get("publishedAt")
+    event = _drop_unknown_battery_level(event)
 
     if kind == "up":
         return [_unpack_chirpstack_uplink(device, event, time)]
@@ -91,6 +92,16 @@ def unpack_chirpstack(topic: str, value: Any, _received_us: int) -> list[Any]:
         readings = {name: coordinate for name, coordinate in location.items() if name != "source"}
         return [VendorRecord(device, readings, time=time, source=event, places=("location",))]
     return []
+
+
+def _drop_unknown_battery_level(event: dict[str, Any]) -> dict[str, Any]:
+    """Remove the 0 that ChirpStack sends for a device that cannot measure its battery, or has external power.
+
+    It is removed from the event itself, because `fields` and `columns` can name any part of that.
+    """
+    if event.get("batteryLevelUnavailable") or event.get("externalPowerSource"):
+        return {name: value for name, value in event.items() if name != "batteryLevel"}
+    return event
 
 
 def _select_status(event: dict[str, Any]) -> dict[str, Any]:
