@@ -171,7 +171,7 @@ def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
     packet = require_object(value, "packet")
     sender = packet.get("from")
     readings = packet.get("payload")
-    if not packet or packet.get("type") in ("nodeinfo", "sendtext", "sendposition"):
+    if not packet or packet.get("type") in ("nodeinfo", "sendtext", "sendposition") or _is_meshtastic_waypoint(packet):
         return []
     if not isinstance(sender, int):
         raise DecodeError(f"field from is {quote_value(sender)}; a packet of Meshtastic has its sender's number there")
@@ -183,6 +183,15 @@ def unpack_meshtastic(_topic: str, value: Any, _received_us: int) -> list[Any]:
     name = "" if isinstance(readings, dict) else "payload"
     time = packet.get("timestamp")
     return [VendorRecord(f"{sender:08x}", readings, name=name, time=time, source=packet, places=("payload",))]
+
+
+def _is_meshtastic_waypoint(packet: dict[str, Any]) -> bool:
+    """Return True for a place that the sender has marked on a map, which is not the sender's position."""
+    if packet.get("type") == "position":
+        # Older firmware gives waypoints this type too. Only they have the field `locked_to`.
+        payload = packet.get("payload")
+        return isinstance(payload, dict) and "locked_to" in payload
+    return packet.get("type") == "waypoint"
 
 
 def is_owntracks_waypoint(message: Any) -> bool:

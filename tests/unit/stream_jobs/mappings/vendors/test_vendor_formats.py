@@ -125,3 +125,14 @@ def test_owntracks_waypoint_is_not_the_position_of_the_phone():
 def test_meshtastic_stores_the_id_of_a_packet_with_its_values(payload, expected):
     packet = json.dumps({"from": 255, "id": 4000000001, "payload": payload}).encode()
     assert read_values(make_decoder('preset = "meshtastic"'), "msh/EU/2/json/c/!1", packet) == expected
+
+
+@pytest.mark.parametrize("waypoint_type", ["waypoint", "position"])
+def test_meshtastic_waypoint_is_not_the_position_of_its_sender(waypoint_type):
+    place = {"latitude_i": 481000000, "longitude_i": 115000000}
+    waypoint = {"id": 9, "name": "camp", "description": "", "expire": 0, "locked_to": 0, **place}
+    decoder = make_decoder('preset = "meshtastic"')
+
+    for kind, payload, expected in (("position", place, place), (waypoint_type, waypoint, {})):
+        packet = json.dumps({"from": 255, "type": kind, "payload": payload}).encode()
+        assert read_values(decoder, "msh/EU/2/json/c/!1", packet) == expected
