@@ -67,7 +67,7 @@ _ARRAY_OBJECTS_MIN = 6
 
 def _allows_fast_path(rule: MappingRule) -> bool:
     """Return True if the rule stores the values of one object as they come, under names that no value changes."""
-    splits_payload = rule.unpack or rule.items or rule.skips
+    splits_payload = rule.unpack or rule.items or rule.skips or rule.adds
     computes_names = rule.reading.fields or rule.prefix
     has_special_times = rule.time_parts or rule.time_format
     return not (splits_payload or computes_names or has_special_times or rule.scales or rule.texts)
@@ -216,6 +216,9 @@ class MessageDecoder:
             route, messages = _split_payload(route, topic, value, received_us)
             if route.rule.skips is not None:
                 messages = [*itertools.filterfalse(route.rule.skips, messages)]
+            if route.rule.adds is not None and self.mapping.stream == READINGS:
+                # These come last, because dead letters refer to the other messages by their indexes.
+                messages = messages + [added for message in messages for added in route.rule.adds(topic, message)]
             if len(messages) > ITEMS_MAX:
                 raise DecodeError(f"array of {len(messages)} objects; at most {ITEMS_MAX} are taken")
 

@@ -6,11 +6,11 @@ A mapping is a set of rules that turns third-party messages into rows.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from edgewater.errors import RejectError
-from stream_jobs.mappings.vendors import lorawan, vendor_formats
+from stream_jobs.mappings.vendors import lorawan, shelly_buttons, vendor_formats
 from stream_jobs.mappings.vendors.senml import unpack_senml
 from stream_jobs.mappings.vendors.vendor_records import RECORD_NAME
 
@@ -118,10 +118,20 @@ def _availability_rules(
 def _shelly_rules(device: str) -> tuple[MappingRule, ...]:
     name = NameTemplate(device or "{:-2}")
     return (
-        MappingRule(topic="#/events/rpc", device=name, items="params", time="ts"),
+        MappingRule(
+            topic="#/events/rpc", device=name, items="params", time="ts", adds=shelly_buttons.list_gen2_presses
+        ),
         _rules_with_unpacker("#/status/+", vendor_formats.unpack_shelly_status)(device)[0],
         *_availability_rules("+/#/online", name, -1),
     )
+
+
+def _shelly1_rules(device: str) -> tuple[MappingRule, ...]:
+    values = MappingRule(
+        topic="+/+/#", device=NameTemplate(device or "{1}"), reading=NameTemplate("{2:}"), selects_plain_values=True
+    )
+    buttons = replace(values, topic="+/+/#/input_event/+", adds=shelly_buttons.list_gen1_presses)
+    return (buttons, values)
 
 
 ESPHOME_COMPONENTS = (
@@ -250,7 +260,7 @@ PRESETS = {
         "shellies/DEVICE/... of Shelly's first generation",
         "shellies/#",
         "{1}",
-        _single_rule("+/+/#", "{1}", reading=NameTemplate("{2:}"), selects_plain_values=True),
+        _shelly1_rules,
         ("+/announce", "+/command", "+/+/info", "+/+/announce", "#/command"),
     ),
     "esphome": Preset(

@@ -64,6 +64,8 @@ class MappingRule:
     unpack: Unpack | None = None
     skips: Callable[[Any], bool] | None = None
     """Tells the messages that are not about their device, if their topic does not."""
+    adds: Callable[[str, Any], list[Any]] | None = None
+    """Takes a topic and one of its messages, and returns further messages whose readings are stored too."""
     identity: NameTemplate | None = None
     """Distinguishes devices where `device` does not. Two devices that end up with the same name are reported."""
     fields: tuple[str, ...] = ()
