@@ -141,7 +141,8 @@ class SortedTopics:
         except SettingsError:
             return False  # The preset cannot be combined with this format.
 
-        if payload_format == "sparkplug" or any(decode_samples(mapping, samples, self._now_us)[0]):
+        rows, errors = decode_samples(mapping, samples, self._now_us)
+        if payload_format == "sparkplug" or any(rows):
             # The format json-in-string reads plain JSON too, so one mapping serves both.
             base_format = payload_format.removesuffix("-in-string")
             system = self.systems.setdefault((preset, base_format), System(preset, base_format))
@@ -151,7 +152,9 @@ class SortedTopics:
             return True
 
         has_numbers = any(is_measured(*leaf) for sample in samples for leaf in list_leaves(sample.value))
-        if has_numbers and not mapping.ignores(topic) and "/$" not in topic:
+        # Meshtastic's waypoints have numbers, and share their topic with the packets that the preset stores.
+        is_dropped_on_purpose = mapping.ignores(topic) or "/$" in topic or (preset == "meshtastic" and not errors)
+        if has_numbers and not is_dropped_on_purpose:
             return False
         self.skip(topic, f"the preset {preset} takes nothing from it", is_doubt=False)
         return True

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from edgewater.errors import DecodeError
+from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder, read_values
 
 WEBHOOK = 'http_token = "env:TOKEN"\npreset = '
@@ -136,3 +137,12 @@ def test_meshtastic_waypoint_is_not_the_position_of_its_sender(waypoint_type):
     for kind, payload, expected in (("position", place, place), (waypoint_type, waypoint, {})):
         packet = json.dumps({"from": 255, "type": kind, "payload": payload}).encode()
         assert read_values(decoder, "msh/EU/2/json/c/!1", packet) == expected
+
+
+def test_learn_infers_no_mapping_from_a_meshtastic_waypoint():
+    packet = {"from": 255, "type": "waypoint", "payload": {"latitude_i": 481000000, "longitude_i": 115000000}}
+
+    proposal = propose_mappings([SampledMessage("msh/EU/2/json/c/!1", json.dumps(packet).encode())])
+
+    assert "[[mappings]]" not in proposal.text
+    assert "the preset meshtastic takes nothing from it" in proposal.text
