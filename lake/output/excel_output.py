@@ -26,7 +26,7 @@ from xlsxwriter.exceptions import FileCreateError
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
 from edgewater.system.zone_rules import load_zone
-from lake.output.output_formats import convert_for_csv
+from lake.output.output_formats import convert_for_csv, format_duration
 from lake.stores.spill import spill_folder
 from lake.tables.large_values import is_large_type
 
@@ -63,9 +63,12 @@ class _Number(NamedTuple):
 _Cell = _Number | float | bool | str | None
 
 
-def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO[bytes]) -> None:
+def write_excel(
+    schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO[bytes], *, for_people: bool = False
+) -> None:
     """Write a workbook to `output`, which need not be seekable. Times are local to their column's zone.
 
+    `for_people` has the meaning of `convert_for_csv()` for the values that are written as text.
     Raise RejectError if the result exceeds Excel's limits, and StopError if the temporary directory is full.
     """
     if len(schema) > COLUMNS_MAX:
@@ -83,7 +86,7 @@ def write_excel(schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: IO
                 zones = {kind.tz for kind in schema.types if pa.types.is_timestamp(kind)} - {None}
                 if len(zones) == 1:
                     book.set_custom_property(WORKBOOK_ZONE_PROPERTY, zones.pop())
-                _write_sheet(book, schema.names, pa.ipc.open_stream(rows))
+                _write_sheet(book, schema.names, _iter_rows(pa.ipc.open_stream(rows), for_people=for_people))
         except (OSError, FileCreateError) as error:
             raise StopError(
                 f"cannot build the workbook in {directory.parent}: {error}; free up space, or set TMPDIR"
@@ -106,7 +109,7 @@ def _store_rows(schema: pa.Schema, batches: Iterable[pa.RecordBatch], path: Path
             writer.write_table(pa.Table.from_batches([batch]), max_chunksize=_BATCH_ROWS)
 
 
-def _write_sheet(book: Any, names: list[str], batches: Iterable[pa.RecordBatch]) -> None:
+def _write_sheet(book: Any, names: list[str], rows: Iterable[tuple[_Cell, ...]]) -> None:
     sheet = book.add_worksheet("result")
     sheet.freeze_panes(1, 0)
     get_format = cache(lambda code: book.add_format({"num_format": code}))
@@ -118,7 +121,7 @@ def _write_sheet(book: Any, names: list[str], batches: Iterable[pa.RecordBatch])
         sheet.write_string(0, column, _check_length(name, name), header_format)
     widths = [len(name) for name in names]
 
-    for row, cells in enumerate(_iter_rows(batches), start=1):
+    for row, cells in enumerate(rows, start=1):
         for column, cell in enumerate(cells):
             if isinstance(cell, _Number):
                 sheet.write_number(row, column, cell.value, get_format(cell.format))
@@ -151,12 +154,13 @@ def _estimate_width(cell: _Cell) -> int:
     return len(cell) if isinstance(cell, str) else 10
 
 
-def _iter_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[tuple[_Cell, ...]]:
+def _iter_rows(batches: Iterable[pa.RecordBatch], *, for_people: bool) -> Iterator[tuple[_Cell, ...]]:
+    convert = partial(_convert_column, for_people=for_people)
     for batch in batches:
-        yield from zip(*map(_convert_column, batch.columns, batch.schema.names), strict=True)
+        yield from zip(*map(convert, batch.columns, batch.schema.names), strict=True)
 
 
-def _convert_column(column: pa.Array, name: str) -> list[_Cell]:
+def _convert_column(column: pa.Array, name: str, *, for_people: bool) -> list[_Cell]:
     if pa.types.is_dictionary(column.type):
         column = column.dictionary_decode()
     kind = column.type
@@ -175,14 +179,14 @@ def _convert_column(column: pa.Array, name: str) -> list[_Cell]:
         column = column.cast(pa.time64("us"), safe=False).view(pa.int64())
         convert = _convert_time
     elif pa.types.is_interval(kind):
-        convert = _convert_interval
+        convert = partial(_convert_interval, for_people=for_people)
     else:
-        return _convert_like_csv(column, name)
+        return _convert_like_csv(column, name, for_people=for_people)
     return [None if value is None else convert(value) for value in column.to_pylist()]
 
 
-def _convert_like_csv(column: pa.Array, name: str) -> list[_Cell]:
-    cells = list(convert_for_csv(pa.table([column], names=[name]))[0].to_pylist())
+def _convert_like_csv(column: pa.Array, name: str, *, for_people: bool = False) -> list[_Cell]:
+    cells = list(convert_for_csv(pa.table([column], names=[name]), for_people=for_people)[0].to_pylist())
     if is_large_type(column.type) and any(cell and len(cell) > CELL_CHARACTERS_MAX for cell in cells):
         raise RejectError(
             f"column {quote_value(name)} has an array or bytes that need more than the {CELL_CHARACTERS_MAX:,} "
@@ -209,10 +213,12 @@ def _convert_time(time_us: int) -> _Cell:
     return _Number(timedelta(microseconds=time_us) / _DAY, _TIME)
 
 
-def _convert_interval(interval: tuple[int, int, int]) -> _Cell:
+def _convert_interval(interval: tuple[int, int, int], *, for_people: bool) -> _Cell:
     months, days, nanoseconds = interval
     length_days = days + nanoseconds / 86_400e9
     if months or not 0 <= length_days < _END_DAY:  # Excel's durations have no months and no sign.
+        if for_people:
+            return format_duration(*interval)
         return f"{months} months {days} days {Decimal(nanoseconds) / 10**9:f} seconds"
     return _Number(length_days, "[h]:mm:ss.000")
 

@@ -34,6 +34,7 @@ __all__ = [
     "check_decimal_digits",
     "convert_for_csv",
     "format_cells",
+    "format_duration",
     "is_number",
     "write_csv",
     "write_json",
@@ -45,6 +46,7 @@ FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - spreadsheets als
 """OWASP's list: https://owasp.org/www-community/attacks/CSV_Injection"""
 _PLAIN_NUMBER = r"^[+-][0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
 """A signed number in a text column needs no escaping, because as a formula it evaluates to itself."""
+_BYTE_ORDER_MARK = "\ufeff"
 _DIGITS = 10
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the zone is appended as text
 _UTC_EPOCH = _EPOCH.replace(tzinfo=UTC)
@@ -72,18 +74,28 @@ def check_decimal_digits(rows: pa.Table | pa.RecordBatch, target: str) -> None:
 
 
 def write_csv(
-    schema: pa.Schema, batches: Iterable[pa.RecordBatch], output: TextIO, *, spreadsheet: bool = False
+    schema: pa.Schema,
+    batches: Iterable[pa.RecordBatch],
+    output: TextIO,
+    *,
+    spreadsheet: bool = False,
+    for_people: bool = False,
 ) -> None:
     """Write CSV with a header line. Text is quoted, nulls are empty, timestamps are ISO 8601, and bytes are hex.
 
     With `spreadsheet`, text that starts with one of `FORMULA_CHARACTERS` is prefixed with `'`, so that a spreadsheet
     does not run it as a formula. Numbers are never prefixed, even in text columns. Otherwise values are not altered.
+
+    `for_people` is passed to `convert_for_csv()`, and adds the byte order mark by which Excel recognizes UTF-8.
     """
     import pyarrow.csv as pa_csv  # imported late, since most results are printed as a table
 
+    if for_people:
+        output.write(_BYTE_ORDER_MARK)
+
     header = True
     for batch in _split_into_chunks(schema, batches, at_least_one=True):
-        table = convert_for_csv(batch)
+        table = convert_for_csv(batch, for_people=for_people)
         if spreadsheet:
             table = _escape_formulas(table)
         buffer = io.BytesIO()
@@ -92,8 +104,15 @@ def write_csv(
         header = False
 
 
-def convert_for_csv(table: pa.Table) -> pa.Table:
-    """Return `table` with its times, bytes and nested values as the text that CSV has for them."""
+def convert_for_csv(table: pa.Table, *, for_people: bool = False) -> pa.Table:
+    """Return `table` with its times, bytes and nested values as the text that CSV has for them.
+
+    With `for_people`, durations are those of `format_duration()`, an infinite time is `infinity`, and JSON keeps
+    letters such as ö. Programs rely on the forms without it, so those must not change.
+    """
+    if for_people:
+        for index, field in enumerate(table.schema):
+            table = table.set_column(index, field.name, _stringify_for_people(table[index], field))
     return _stringify_columns(table, for_csv=True)
 
 
@@ -187,6 +206,24 @@ def format_interval(months: int, days: int, nanoseconds: int) -> str:
     return sign + " ".join(f"{counts[unit]} {unit}" for unit in largest_units if counts[unit])
 
 
+def format_duration(months: int, days: int, nanoseconds: int) -> str:
+    """Format an interval exactly, and as spreadsheets write it: `1:30:00`, `-0:00:01.5`, or `48:00:00` for two days.
+
+    A month has no fixed length, so months are named before the rest: `2 months 48:00:00`.
+    """
+    length_ns = days * 86_400 * 10**9 + nanoseconds
+    seconds, fraction_ns = divmod(abs(length_ns), 10**9)
+    sign = "-" if length_ns < 0 else ""
+    text = f"{sign}{seconds // 3600}:{seconds // 60 % 60:02}:{seconds % 60:02}"
+    if fraction_ns:
+        text += f".{fraction_ns:09}".rstrip("0")
+
+    if not months:
+        return text
+    unit = "month" if abs(months) == 1 else "months"
+    return f"{months} {unit} {text}" if length_ns else f"{months} {unit}"
+
+
 def _split_into_chunks(
     schema: pa.Schema, batches: Iterable[pa.RecordBatch], at_least_one: bool = False
 ) -> Iterator[pa.Table]:
@@ -243,6 +280,27 @@ def _stringify_column(column: pa.ChunkedArray, field: pa.Field, *, for_csv: bool
         texts = [None if value is None else _to_json_text(value) for value in _to_python_values(column, field.name)]
         return pa.chunked_array([texts], pa.string())
     return column
+
+
+def _stringify_for_people(column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
+    """Convert a column to text if its form for programs may be unreadable. Return any other as it is."""
+    if pa.types.is_timestamp(field.type) or pa.types.is_date32(field.type):
+        # DuckDB stores infinity as the highest number of the type.
+        numbers = column.cast(pa.int32() if pa.types.is_date32(field.type) else pa.int64())
+        infinity = 2 ** (field.type.bit_width - 1) - 1
+        texts = _stringify_column(column, field, for_csv=True)
+        texts = pc.if_else(pc.equal(numbers, infinity), "infinity", texts)
+        return pc.if_else(pc.equal(numbers, -infinity), "-infinity", texts)
+
+    if not _needs_json_in_csv(field.type):
+        return column
+
+    cells = []
+    for value in _to_python_values(column, field.name):
+        plain = _to_json_value(value, for_people=True)
+        is_ready = plain is None or isinstance(plain, str)
+        cells.append(plain if is_ready else json.dumps(plain, default=str, ensure_ascii=False))
+    return pa.chunked_array([cells], pa.string())
 
 
 def _format_timestamps(column: pa.ChunkedArray) -> pa.ChunkedArray:
@@ -314,7 +372,9 @@ def _escape_formulas(table: pa.Table) -> pa.Table:
     return pa.table(columns, names=names) if columns else table
 
 
-def _to_json_value(value: Any) -> Any:
+def _to_json_value(value: Any, *, for_people: bool = False) -> Any:
+    if for_people and isinstance(value, pa.MonthDayNano):
+        return format_duration(*value)
     if isinstance(value, float) and not math.isfinite(value):
         if math.isnan(value):
             return "NaN"
@@ -322,9 +382,9 @@ def _to_json_value(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, list | tuple):
-        return [_to_json_value(item) for item in value]
+        return [_to_json_value(item, for_people=for_people) for item in value]
     if isinstance(value, dict):
-        return {str(key): _to_json_value(item) for key, item in value.items()}
+        return {str(key): _to_json_value(item, for_people=for_people) for key, item in value.items()}
     return value
 
 
