@@ -18,7 +18,8 @@
     POST /api/arrow             the queries of `edgewater.open("https://...")`; see arrow_api.py
     POST /api/xlsx              run {"sql": ...} and return all rows as an Excel workbook
     GET  /api/download          readings as a file; ?format=csv|xlsx &stream=, and a dashboard's range and devices;
-                                with &dashboard= &panel= instead of &stream=, the results of jobs that panels show
+                                with &dashboard= &panel= instead of &stream=, the results of jobs that panels show;
+                                this route, /api/csv and /api/xlsx write a file for people with ?spreadsheet=1
     GET  /api/import/ID         the progress of a file import
 
 Every request that changes something is a POST below /api/do/:
@@ -69,7 +70,7 @@ from edgewater_server.console.monitoring.monitoring_api import build_monitoring_
 from edgewater_server.console.monitoring.overview import list_jobs
 from edgewater_server.console.monitoring.status_poller import POLL_INTERVAL_S, StatusPoller
 from edgewater_server.console.sql.arrow_api import ArrowApi
-from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download
+from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download, parse_style
 from edgewater_server.status.alarm_summary import find_alarm_status
 from edgewater_server.status.reader import observe_services, open_stack_lake
 
@@ -374,14 +375,16 @@ class ConsoleApp:
         from edgewater_server.console.sql.query_api import query_to_csv
 
         sql = await _read_sql(request)
-        output, note = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql))
+        style = parse_style(request.query_params)
+        output, note = await run_in_threadpool(lambda: query_to_csv(self._get_local_snapshot(), sql, style=style))
         return _send_download(Download(output, "result", "csv", CSV_MEDIA_TYPE, note))
 
     async def _post_excel_query(self, request: Request) -> Response:
         from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 
         sql = await _read_sql(request)
-        output, note = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql))
+        style = parse_style(request.query_params)
+        output, note = await run_in_threadpool(lambda: query_to_excel(self._get_local_snapshot(), sql, style=style))
         return _send_download(Download(output, "result", "xlsx", MEDIA_TYPE, note))
 
     @cached_property

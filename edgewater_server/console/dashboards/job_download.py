@@ -22,6 +22,7 @@ from .document import ChartPanel, Dashboard, TablePanel, ValuePanel, get_row_nam
 from .fleet import Fleet
 from .job_columns import FileColumn, JobTable, open_job_table
 from .job_panels import explain_expired_rows, list_queried_devices, shows_text
+from .table_labels import TableLabels
 from .table_order import SortedTablePanel, apply_orders, check_order, sort_rows_sql
 from .table_panel import find_table_devices
 from .view import parse_view
@@ -39,6 +40,7 @@ class JobQuery(NamedTuple):
     timezone: str
     note: str
     warning: str
+    labels: TableLabels | None = None
 
 
 class JobDownload:
@@ -64,8 +66,11 @@ class JobDownload:
         subject = self._first.title or _list_names(self._first)[0]
         self.title = f"{dashboard.name} {subject}"[:_TITLE_CHARACTERS_MAX]
 
-    def build_query(self, snapshot: InternalSnapshot) -> JobQuery | None:
-        """Return the query, or None if the table has no rows yet or no device is selected."""
+    def build_query(self, snapshot: InternalSnapshot, *, with_labels: bool = False) -> JobQuery | None:
+        """Return the query, or None if the table has no rows yet or no device is selected.
+
+        Only a Table has labels.
+        """
         stream = get_stream(self._first)
         limits = QueryLimits(TIMEOUT_S, MEMORY_BYTES, started_s=time.monotonic())
         table = open_job_table(snapshot, stream, limits, self.timezone)
@@ -74,7 +79,19 @@ class JobDownload:
 
         note = explain_expired_rows(snapshot.with_timezone(self.timezone), table, stream, self.span[0])
         warning = table.calendar.explain_zones(*self.span)
-        return JobQuery(sql, table.timezone, note, warning)
+        labels = self._find_labels(table) if with_labels else None
+        return JobQuery(sql, table.timezone, note, warning, labels)
+
+    def _find_labels(self, table: JobTable) -> TableLabels | None:
+        panel = self._first
+        if not isinstance(panel, TablePanel):
+            return None
+
+        selector = (panel.selection or self._view.selection).to_selector()
+        row_name = get_row_name(panel)
+        selected = find_table_devices(table, self.fleet, selector, self.span, row_name)
+        devices = table.count_rows(selected, self.span, row_name).keys()
+        return TableLabels(self.fleet, get_stream(panel), panel.columns, devices)
 
     def _build_sql(self, table: JobTable) -> str:
         """Return the SELECT, or "" if no device is selected."""

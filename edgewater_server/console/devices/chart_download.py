@@ -91,15 +91,15 @@ def _iterate_state_rows(history: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
                 yield {"ts": ts, "state": "(others)" if state is None else state, "duration_s": seconds}
 
 
-def write_table(table: pa.Table, suffix: str) -> IO[Any]:
+def write_table(table: pa.Table, suffix: str, *, for_people: bool) -> IO[Any]:
     """Return the table as CSV or as a workbook. The limits of a chart keep it small enough for memory."""
     if suffix == "csv":
         text = io.StringIO(newline="")
-        write_csv(table.schema, table.to_batches(), text, spreadsheet=True)
+        write_csv(table.schema, table.to_batches(), text, spreadsheet=True, for_people=for_people)
         text.seek(0)
         return text
 
     workbook = io.BytesIO()
-    write_excel(table.schema, table.to_batches(), workbook)
+    write_excel(table.schema, table.to_batches(), workbook, for_people=for_people)
     workbook.seek(0)
     return workbook

@@ -25,7 +25,13 @@ from edgewater_server.console.dashboards.job_download import JobDownload
 from edgewater_server.console.dashboards.sharing import is_shared, reduce_dashboard
 from edgewater_server.console.dashboards.store import DashboardCache, get_dashboard
 from edgewater_server.console.dashboards.view import parse_view
-from edgewater_server.console.sql.download_file import CSV_MEDIA_TYPE, Download, DownloadTooLargeError
+from edgewater_server.console.sql.download_file import (
+    CSV_MEDIA_TYPE,
+    Download,
+    DownloadTooLargeError,
+    FileStyle,
+    parse_style,
+)
 from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 from edgewater_server.console.sql.query_api import SQL_CHARACTERS_MAX, query_to_csv
 from edgewater_server.network_sql import TIMEOUT_S
@@ -73,16 +79,17 @@ class ReadingDownloads:
         suffix = params.get("format", "csv")
         if suffix not in _MEDIA_TYPES:
             raise RejectError(f"format={quote_value(suffix)} is neither csv nor xlsx")
+        style = parse_style(params)
 
         with self._take_turn(user):
             fleet = self._fleet_reader.read(snapshot, visible)
             try:
                 if "lines" in params:
-                    return _write_chart(snapshot.with_timezone(timezone), fleet, params, suffix, now_s)
+                    return _write_chart(snapshot.with_timezone(timezone), fleet, params, suffix, style, now_s)
                 if "dashboard" not in params:
-                    return _write_readings(snapshot.with_timezone(timezone), fleet, params, suffix, now_s)
+                    return _write_readings(snapshot.with_timezone(timezone), fleet, params, suffix, style, now_s)
                 dashboard = self._open_dashboard(snapshot, fleet, params["dashboard"])
-                return _write_results(snapshot, JobDownload(dashboard, fleet, params, timezone, now_s), suffix)
+                return _write_results(snapshot, JobDownload(dashboard, fleet, params, timezone, now_s), suffix, style)
             except QueryTimeoutError:
                 raise RejectError(f"the download took more than {TIMEOUT_S:g} s; {_ADVICE}") from None
 
@@ -106,7 +113,7 @@ class ReadingDownloads:
 
 
 def _write_readings(
-    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, now_s: float
+    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, style: FileStyle, now_s: float
 ) -> Download:
     view = parse_view(params, _DEFAULTS)
     span = round_range(*view.resolve_range(now_s, snapshot.timezone))
@@ -118,24 +125,27 @@ def _write_readings(
         sql, notes = build_stream_query(snapshot, stream, DownloadRange(devices, *span))
 
     stem = _name_file(stream, span[0], snapshot.timezone)
-    return Download(_write_file(snapshot, sql, suffix), stem, suffix, _MEDIA_TYPES[suffix], " ".join(notes))
+    return Download(_write_file(snapshot, sql, suffix, style), stem, suffix, _MEDIA_TYPES[suffix], " ".join(notes))
 
 
 def _write_chart(
-    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, now_s: float
+    snapshot: InternalSnapshot, fleet: Fleet, params: Mapping[str, str], suffix: str, style: FileStyle, now_s: float
 ) -> Download:
     grid = parse_grid(params)
     table = query_chart_table(snapshot, fleet, parse_lines(params["lines"]), grid, now_s)
     stem = _name_file("chart", grid.start_s, snapshot.timezone)
     expiry = explain_expired_range(snapshot, grid.start_s)
-    return Download(write_table(table, suffix), stem, suffix, _MEDIA_TYPES[suffix], expiry, grid.note)
+    file = write_table(table, suffix, for_people=style.for_people)
+    return Download(file, stem, suffix, _MEDIA_TYPES[suffix], expiry, grid.note)
 
 
-def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str) -> Download:
+def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str, style: FileStyle) -> Download:
     try:
-        query = request.build_query(snapshot)
+        query = request.build_query(snapshot, with_labels=style.for_people)
         if query is not None:
-            file = _write_file(snapshot.with_timezone(query.timezone), query.sql, suffix, request.timezone)
+            annotate = query.labels.annotate if query.labels else None
+            style = style._replace(shown_zone=request.timezone, annotate=annotate)
+            file = _write_file(snapshot.with_timezone(query.timezone), query.sql, suffix, style)
             stem = _name_file(request.title, request.span[0], request.timezone)
             return Download(file, stem, suffix, _MEDIA_TYPES[suffix], query.note, query.warning)
     except RejectError as error:
@@ -146,10 +156,10 @@ def _write_results(snapshot: InternalSnapshot, request: JobDownload, suffix: str
     raise RejectError("there is nothing to download: none of the chosen devices has results")
 
 
-def _write_file(snapshot: InternalSnapshot, sql: str, suffix: str, shown_zone: str | None = None) -> IO[Any]:
+def _write_file(snapshot: InternalSnapshot, sql: str, suffix: str, style: FileStyle) -> IO[Any]:
     if len(sql) > SQL_CHARACTERS_MAX:
         raise DownloadTooLargeError("the chosen devices are too many for one download; choose a site")
-    file, _ = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE, shown_zone)
+    file, _ = (query_to_csv if suffix == "csv" else query_to_excel)(snapshot, sql, _ADVICE, style)
     return file
 
 

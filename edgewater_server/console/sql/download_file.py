@@ -2,17 +2,43 @@
 
 from __future__ import annotations
 
-from typing import IO, Any, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
-from edgewater.errors import RejectError
+from edgewater.errors import RejectError, quote_value
 
-__all__ = ["CSV_MEDIA_TYPE", "Download", "DownloadTooLargeError"]
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+__all__ = ["CSV_MEDIA_TYPE", "PLAIN_STYLE", "Download", "DownloadTooLargeError", "FileStyle", "parse_style"]
 
 CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
 
 
 class DownloadTooLargeError(RejectError):
     """The result does not fit into a download. The message quotes none of its data. Ask for less."""
+
+
+class FileStyle(NamedTuple):
+    """How the result of a query is written to a file."""
+
+    for_people: bool = False
+    """See `write_csv()`. Without it, a file keeps the bytes on which programs rely."""
+    shown_zone: str | None = None
+    """The zone of the file's times, if it is not that of the query."""
+    annotate: Callable[[pa.RecordBatch], pa.RecordBatch] | None = None
+    """Renames or adds columns in each batch. It is also called with an empty one, which gives the header."""
+
+
+PLAIN_STYLE = FileStyle()
+
+
+def parse_style(params: Mapping[str, str]) -> FileStyle:
+    """Return the style that a request asks for. The console's buttons send `spreadsheet=1`."""
+    text = params.get("spreadsheet", "0")
+    if text not in ("0", "1"):
+        raise RejectError(f"spreadsheet={quote_value(text)} is neither 0 nor 1")
+    return FileStyle(for_people=text == "1")
 
 
 class Download(NamedTuple):

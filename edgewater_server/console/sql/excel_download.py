@@ -20,7 +20,7 @@ from lake.output.excel_output import write_excel
 from lake.query.batch_sizes import estimate_text_bytes, split_for_text
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-from .download_file import DownloadTooLargeError
+from .download_file import PLAIN_STYLE, DownloadTooLargeError, FileStyle
 from .query_api import stream_query
 
 __all__ = ["MEDIA_TYPE", "query_to_excel"]
@@ -41,7 +41,7 @@ _large_turn = threading.Lock()
 
 
 def query_to_excel(
-    snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE, shown_zone: str | None = None
+    snapshot: InternalSnapshot, sql: str, advice: str = _ADVICE, style: FileStyle = PLAIN_STYLE
 ) -> tuple[IO[bytes], str]:
     """Return a temporary Excel workbook with all rows, which is deleted when it is closed, and the result's note.
 
@@ -49,7 +49,7 @@ def query_to_excel(
     """
     with ExitStack() as turn, ExitStack() as on_error, ExitStack() as query:
         output = on_error.enter_context(tempfile.TemporaryFile(dir=choose_large_files_folder()))
-        result = query.enter_context(stream_query(snapshot, sql, shown_zone))
+        result = query.enter_context(stream_query(snapshot, sql, style))
 
         def read_batches() -> Iterator[pa.RecordBatch]:
             has_place = False
@@ -63,7 +63,7 @@ def query_to_excel(
             if has_place:
                 turn.enter_context(_large_turn)
 
-        write_excel(result.schema, read_batches(), output)
+        write_excel(result.schema, read_batches(), output, for_people=style.for_people)
         output.seek(0)
         on_error.pop_all()
         return output, result.note

@@ -215,7 +215,7 @@ def test_customer_sees_and_downloads_the_same_column_of_two_views(browser, stack
     select_option(browser, "#downloading select", "Price, gross")
     browser.picture(stack.directory / "elmwood-390-download.png")
     choose(browser, "#downloading", "CSV")
-    header, *rows = csv.reader(wait_for_download(tmp_path, "*.csv").read_text().splitlines())
+    header, *rows = csv.reader(wait_for_download(tmp_path, "*.csv").read_text("utf-8-sig").splitlines())
     assert header == ["ts", "device", "price"]
     assert {(device, price) for _, device, price in rows} == {(device, "119") for device in list_devices("elmwood")}
     assert browser.errors == []

@@ -216,7 +216,7 @@ def test_customer_sees_their_own_devices_on_tiles_and_downloads_the_table(
     select_option(browser, "#downloading select", "Trips")
     choose(browser, "#downloading", "CSV")
     header, *rows = wait_for_download(tmp_path / "downloads", "vans-trips-*.csv").read_text("utf-8-sig").splitlines()
-    assert (header.replace('"', ""), len(rows)) == ("ts,device,cost,driver,ended_at", 2)
+    assert (header.replace('"', ""), len(rows)) == ("ts,device,cost (EUR),driver,ended_at,label", 2)
 
     set_tiles(stack, f"{tiles_url}/missing")
     open_both(browser, stack, identifier, LAPTOP)

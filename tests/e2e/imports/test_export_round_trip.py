@@ -9,6 +9,7 @@ import pytest
 
 import lake
 from edgewater.file_formats import FileOptions, Plan, plan_file, plan_to_arguments, read_batches
+from edgewater_server.console.sql.download_file import FileStyle
 from edgewater_server.console.sql.excel_download import query_to_excel
 from edgewater_server.console.sql.query_api import query_to_csv, stream_query
 from lake.output.output_formats import write_csv, write_json, write_parquet
@@ -57,8 +58,8 @@ def snapshot(tmp_path_factory):
 
 def export(snapshot, sql, kind, path):
     snapshot = unwrap_snapshot(snapshot)
-    if kind == "console":
-        with query_to_csv(snapshot, sql)[0] as download:
+    if kind in ("console", "button"):
+        with query_to_csv(snapshot, sql, style=FileStyle(for_people=kind == "button"))[0] as download:
             path.write_bytes(download.read().encode())
         return
     if kind == "excel":
@@ -92,14 +93,14 @@ def without_nan(rows):
     return sorted(row for row in rows if isinstance(row[3], str) or not math.isnan(row[3]))
 
 
-@pytest.mark.parametrize("kind", ["csv", "console", "json", "parquet"])
+@pytest.mark.parametrize("kind", ["csv", "console", "button", "json", "parquet"])
 @pytest.mark.parametrize("table", ["readings", "readings_text", "wide"])
 def test_export_imports_as_the_same_readings(snapshot, tmp_path, table, kind):
     export(snapshot, f"FROM {table}", kind, tmp_path / "export")
     assert imported(tmp_path / "export")[1] == without_nan(ROWS[table])
 
 
-@pytest.mark.parametrize("kind", ["console", "json", "parquet"])
+@pytest.mark.parametrize("kind", ["console", "button", "json", "parquet"])
 def test_export_in_a_time_zone_imports_as_the_same_readings(snapshot, tmp_path, kind):
     export(snapshot.with_timezone("America/St_Johns"), "FROM wide", kind, tmp_path / "export")
     assert imported(tmp_path / "export")[1] == without_nan(ROWS["wide"])

@@ -155,7 +155,7 @@ export function submit(action, body) {
  * @param {object} body
  */
 export async function download(path, body) {
-  return saveAttachment(await whileLoading(send(path, {}, describePost(body))), path);
+  return saveAttachment(await whileLoading(send(path, { spreadsheet: 1 }, describePost(body))), path);
 }
 
 /**

@@ -34,7 +34,7 @@ function DownloadDialog({ range, selection, label, contents, onClose }) {
     // An empty selection is sent too, because it overrides that of a dashboard.
     const given = params.filter(([key, value]) => value !== "" || key in selection);
     setBusy(true);
-    const outcome = await settle(downloadAttachment("download", given));
+    const outcome = await settle(downloadAttachment("download", [...given, ["spreadsheet", "1"]]));
     setBusy(false);
     setError(outcome.error);
     setNote(outcome.data ?? "");
