@@ -67,7 +67,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
             raise RejectError(f"there is a table {name} already; add --replace to overwrite it")
         texts = {column for column, kind in types.items() if kind == "string"}
         rows, notes = read_arrow_table(arguments.file, options, texts)
-        for note in notes:
+        for note in [*notes, *_describe_padded_texts(rows)]:
             print(escape_text(note))
         for field in rows.schema:
             if field.type == "string" and types.get(field.name, "string") != "string":
@@ -88,6 +88,28 @@ def _run_load(arguments: argparse.Namespace) -> None:
     print(f"table {name} has {count_of(rows.num_rows, 'row')}: {', '.join(rows.column_names)}")
     for note in reader_notes:
         print(note)
+
+
+def _describe_padded_texts(rows: pa.Table) -> list[str]:
+    """Name the columns with spaces around a text. Trimming them would change the keys of a table that is replaced."""
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    notes = []
+    for name, column in zip(rows.column_names, rows.columns, strict=True):
+        kind = column.type.value_type if pa.types.is_dictionary(column.type) else column.type
+        if kind not in (pa.string(), pa.large_string(), pa.string_view()):
+            continue
+
+        texts = column.cast(pa.large_string())
+        trimmed = pc.utf8_trim_whitespace(texts)
+        padded = texts.filter(pc.and_(pc.not_equal(texts, trimmed), pc.not_equal(trimmed, "")))
+        if len(padded):
+            notes.append(
+                f"note: column {quote_value(name)} has {count_of(len(padded), 'text')} with surrounding spaces, "
+                f"such as {quote_value(padded[0].as_py())}; a join compares the spaces too, so remove them from keys"
+            )
+    return notes
 
 
 def _check_loaded_columns(table: str, stored: list[str], loaded: list[str]) -> None:

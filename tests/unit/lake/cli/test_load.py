@@ -114,3 +114,21 @@ def test_replace_advises_a_drop_if_a_parquet_file_has_numbers_for_a_text_column(
     pyarrow.parquet.write_table(pa.table({"top": [120]}), file)
     with pytest.raises(RejectError, match="run `edgewater lake drop limits`"):
         _load(folder, "limits", str(file), "--replace")
+
+
+@pytest.mark.parametrize("suffix", ["csv", "parquet"])
+def test_load_keeps_spaces_around_a_key_and_names_its_column(
+    folder: Path, suffix: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = folder / f"vans.{suffix}"
+    devices = ["van-1", "van-2 ", "van-3\N{NO-BREAK SPACE}"]
+    if suffix == "csv":
+        file.write_text("device,town,kg\n" + "".join(f"{device},Bad Ems,5 \n" for device in devices))
+    else:
+        pyarrow.parquet.write_table(pa.table({"device": devices, "town": ["Bad Ems", " ", None]}), file)
+
+    assert _load(folder, "vans", str(file)) == 0
+    (note,) = [line for line in capsys.readouterr().out.splitlines() if "spaces" in line]
+    assert "column 'device' has 2 texts with surrounding spaces, such as 'van-2 '" in note
+    with lake.open(folder) as here:
+        assert [row["device"] for row in here.query("FROM vans ORDER BY device").dicts()] == devices
