@@ -6,6 +6,7 @@ loaded later, or a column that a device or a step adds. So a query is judged onl
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
@@ -75,7 +76,7 @@ class ProjectTables:
             return ""
 
         try:
-            self.snapshot.describe(sql, timeout_s=_TIMEOUT_S)
+            self._describe(sql)
         except (QueryTimeoutError, QueryTooLargeError, UnknownTableError):
             return ""
         except RejectError as error:
@@ -113,9 +114,19 @@ class ProjectTables:
             return None
 
         try:
-            return self.snapshot.describe(sql, timeout_s=_TIMEOUT_S)
+            return self._describe(sql)
         except RejectError:
             return None  # `explain_failure()` judges the error.
+
+    def _describe(self, sql: str) -> pa.Schema:
+        # The lake warns of each stored table that `sql` reads and that fails, which without rows proves nothing.
+        lake_log = logging.getLogger("edgewater.lake")
+        level = lake_log.level
+        lake_log.setLevel(logging.ERROR)
+        try:
+            return self.snapshot.describe(sql, timeout_s=_TIMEOUT_S)
+        finally:
+            lake_log.setLevel(level)
 
     def _has_fixed_inputs(self, sql: str) -> bool:
         analysis = analyze_query(sql)
