@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import subprocess
 
 from tests.support.pages import blocks_of, run_page
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, edgewater
 
 SETTINGS = """\
 [project]
@@ -62,3 +63,17 @@ def test_alarms_of_the_trailing_window_and_the_geofence_arrive(tmp_path):
         ("van", "raised"),
         ("worn", "raised"),
     ]
+
+
+def test_check_has_no_complaint_about_the_geofence_with_its_retention(tmp_path):
+    blocks = blocks_of((ROOT / "docs" / "jobs.md").read_text("utf-8"))
+    rule = next(block.text for block in blocks if "left the area" in block.text)
+    retention = '[worker]\nretention = "readings=30d,fixes=90d,geofence=90d"\n'
+    (tmp_path / "edgewater.toml").write_text(SETTINGS + rule + retention)
+    for block in blocks:
+        if block.title in ("means.py", "tracks.py"):
+            (tmp_path / block.title).write_text(block.text)
+
+    checked = subprocess.run(edgewater("check"), cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert (checked.stdout.splitlines()[-1], checked.stderr) == ("no errors", "")
