@@ -2,9 +2,15 @@
 
 Guarantees: each point is one of the fixes, and the first and the last are among them. A longitude may be shifted by
 whole turns, so that a line across the antimeridian does not go round the world.
+
+A *jump* is a leg that is both longer than JUMP_KM and faster than JUMP_KM_PER_H. A *wild* fix, such as one with a
+wrong sign, has a jump on each side, and none between its neighbours. It is left out. The job in docs/jobs.md has the
+same limits.
 """
 
 from __future__ import annotations
+
+import math
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -13,6 +19,11 @@ __all__ = ["Track", "build_track"]
 
 GAP_MIN_S = 600
 GAP_INTERVALS = 3
+JUMP_KM = 50
+"""Speed alone is no evidence: the fixes of a buffered trip may all have the time of their arrival."""
+JUMP_KM_PER_H = 1200
+_EARTH_RADIUS_KM = 6371
+_HOUR_US = 3_600_000_000
 
 Track = list[list[tuple[float, float, float]]]
 """The parts between the gaps. Each point has a latitude, a longitude and a Unix time."""
@@ -23,6 +34,7 @@ def build_track(fixes: pa.Table, points_max: int) -> Track:
     if not len(fixes):
         return []
 
+    fixes = _drop_wild_fixes(fixes)
     distances = _measure_steps(fixes)
     starts = _find_gaps(fixes, distances, points_max // 4)
     indexes = {0, len(fixes) - 1, *starts, *(start - 1 for start in starts)}
@@ -41,6 +53,47 @@ def build_track(fixes: pa.Table, points_max: int) -> Track:
         longitude = _shift_longitude(point["longitude"], longitude)
         track[-1].append((point["latitude"], longitude, point["at_us"] / 1e6))
     return track
+
+
+def _drop_wild_fixes(fixes: pa.Table) -> pa.Table:
+    is_jump = _mark_jumps(fixes[:-1], fixes[1:])
+    suspects = pc.add(pc.indices_nonzero(pc.and_(is_jump[:-1], is_jump[1:])), 1)
+    if not len(suspects):
+        return fixes
+
+    has_moved = _mark_jumps(fixes.take(pc.subtract(suspects, 1)), fixes.take(pc.add(suspects, 1)))
+    is_kept = [True] * len(fixes)
+    for suspect in suspects.filter(pc.invert(has_moved)):
+        # A good fix between two wild ones looks wild too, so the fix after a wild one always stays.
+        index = suspect.as_py()
+        if is_kept[index - 1]:
+            is_kept[index] = False
+    return fixes.filter(is_kept)
+
+
+def _mark_jumps(starts: pa.Table, ends: pa.Table) -> pa.Array:
+    """Return whether the leg from each start to its end is a jump."""
+    km = _measure_km(starts, ends)
+    reach_km = pc.multiply(pc.subtract(ends["at_us"], starts["at_us"]), JUMP_KM_PER_H / _HOUR_US)
+    return pc.and_(pc.greater(km, JUMP_KM), pc.greater(km, reach_km)).combine_chunks()
+
+
+def _measure_km(starts: pa.Table, ends: pa.Table) -> pa.ChunkedArray:
+    """Return the great-circle distances, by the haversine formula."""
+    north = _haversine(pc.subtract(ends["latitude"], starts["latitude"]))
+    east = _haversine(pc.subtract(ends["longitude"], starts["longitude"]))
+    narrowing = pc.multiply(_cosine(starts["latitude"]), _cosine(ends["latitude"]))
+    # Rounding can exceed 1 for opposite points of the globe.
+    haversine = pc.min_element_wise(pc.add(north, pc.multiply(narrowing, east)), 1.0)
+    return pc.multiply(pc.asin(pc.sqrt(haversine)), 2 * _EARTH_RADIUS_KM)
+
+
+def _cosine(degrees: pa.ChunkedArray) -> pa.ChunkedArray:
+    return pc.cos(pc.multiply(degrees, math.pi / 180))
+
+
+def _haversine(degrees: pa.ChunkedArray) -> pa.ChunkedArray:
+    return pc.divide(pc.subtract(1.0, _cosine(degrees)), 2.0)
 
 
 def _shift_longitude(longitude: float, near: float) -> float:
@@ -72,7 +125,7 @@ def _spread_points(distances: pa.Array, count: int) -> list[int]:
     """Return up to `count` indexes.
 
     Half are spread by distance, so that a short trip between long stops keeps its shape. The others are spread by
-    number, so that one wild fix cannot take all of them.
+    number, so that a few jumps cannot take all of them.
     """
     half = count // 2
     indexes = [len(distances) * part // half for part in range(half)]
