@@ -29,7 +29,7 @@ export function getDefaultSize(kind, show) {
     return { width: 12, height: 2 };
   }
   if (kind === "map") {
-    return { width: 6, height: 3 };
+    return { width: 12, height: 4 };
   }
   if (kind === "gauge") {
     return { width: 3, height: 2 };

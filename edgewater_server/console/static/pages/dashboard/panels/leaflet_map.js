@@ -16,6 +16,8 @@ export const leafletLoaded = Promise.all([
 
 const ZOOM_MAX = 18;
 const FITTED_ZOOM_MAX = 16;
+// Whole zoom levels could leave the devices in a quarter of the map's area.
+const ZOOM_SNAP = 0.1;
 const LABELS_MAX = 12;
 const RADIANS = Math.PI / 180;
 
@@ -72,6 +74,7 @@ export class LeafletMap {
       zoomAnimation: false,
       fadeAnimation: false,
       trackResize: false,
+      zoomSnap: ZOOM_SNAP,
     };
     const renderer = L.svg();
     const map = L.map(element, { ...options, renderer, maxZoom: ZOOM_MAX, attributionControl: false });
