@@ -4,7 +4,9 @@ import csv
 
 import pytest
 
+from edgewater.errors import RejectError
 from edgewater_server.console.access.auth import Authenticator
+from edgewater_server.console.devices import chart_lines
 from edgewater_server.console_users import ConsoleUsers, set_password
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_customers import PASSWORD, select_option, sign_in
@@ -93,3 +95,46 @@ def test_customer_on_a_phone_chooses_and_downloads_the_lines_of_their_own_device
     means = [(row["device"], float(row["mean"])) for row in rows if row["name"] == "power"]
     assert means == [("plug-01", 100), ("plug-02", 200), ("plug-03", 300)] * 7
     assert browser.errors == []
+
+
+def test_link_with_another_customers_device_draws_and_downloads_the_own_lines(browser, stack, tmp_path):
+    browser.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    sign_in(browser, stack, "oakfield")
+    for name, (width, height) in {"wide": LAPTOP, "phone": PHONE}.items():
+        texts = set()
+        for device in ("plug-04", "no-such-plug"):
+            lines = f"d={device}&r=power&d=plug-02&r=power&d={device}&r=mode"
+            browser.open(f"{stack.url}/charts.html?{lines}&{SPAN}", width=width, height=height)
+            wait_for_text(browser, "#link-notes", "Left out: 1 device of this link")
+            assert (list_texts(browser, "h1"), list_means(browser)) == (["Charts: plug-02"], ["200"])
+            texts.add(browser.value("$('#lines').innerText"))
+        assert len(texts) == 1
+        browser.picture(tmp_path / f"charts-note-{name}.png")
+
+    click(browser, "#download")
+    choose(browser, "#downloading", "CSV")
+    rows = csv.DictReader(wait_for_download(tmp_path, "chart-*.csv").read_text("utf-8-sig").splitlines())
+    assert {row["device"] for row in rows} == {"plug-02"}
+
+
+def test_link_that_is_full_of_unknown_devices_leaves_room_for_own_lines(browser, stack):
+    sign_in(browser, stack, "oakfield")
+    lines = "&".join(f"d={device}&r=power" for device, site in SITES.items() if site == "elmwood")
+    browser.open(f"{stack.url}/charts.html?{lines}&{SPAN}", width=LAPTOP[0], height=LAPTOP[1])
+    wait_for_text(browser, "#link-notes", "Left out: 12 devices")
+
+    add_selection(browser, "plug-*", "power")
+    wait_for_text(browser, "#lines table", "plug-03")
+    assert (list_texts(browser, "h1"), list_means(browser)) == (["Charts"], ["100", "200", "300"])
+    assert list_texts(browser, "#link-notes") == []
+
+
+def test_other_error_of_a_device_is_shown_and_not_counted_as_unknown(browser, stack, monkeypatch):
+    def refuse(*_):
+        raise RejectError("the query took too long")
+
+    monkeypatch.setattr(chart_lines, "query_device_lines", refuse)
+    sign_in(browser, stack, "oakfield")
+    browser.open(f"{stack.url}/charts.html?d=plug-02&r=power&{SPAN}", width=LAPTOP[0], height=LAPTOP[1])
+    wait_for_text(browser, "#lines", "query took too long")
+    assert list_texts(browser, "#link-notes") == []

@@ -4,15 +4,16 @@ import { get } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
 import { DAY_S } from "../shared/calendar.js";
 import { addSelection, buildLine, LINES_MAX, summarizeLine } from "../shared/chart_lines.js";
+import { listDevices, loadCharts, omitDevices } from "../shared/chart_loading.js";
 import { Button, Choice, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/controls.js";
-import { settle, useRequest } from "../shared/hooks.js";
-import { getValueAt, mergeBuckets, NO_BUCKETS } from "../shared/lines.js";
+import { settle, usePageTitle, useRequest } from "../shared/hooks.js";
+import { getValueAt } from "../shared/lines.js";
 import { copyText, showToast } from "../shared/messages.js";
-import { clamp, countOf, formatFixed, formatValue } from "../shared/numbers.js";
+import { countOf, formatFixed, formatValue } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { Plot, swatch } from "../shared/plot.js";
 import { html, useLayoutEffect, useMemo, useState } from "../shared/preact.js";
-import { describeRange, getShortfall, RangePicker, resolveNow, zoomTo } from "../shared/range_picker.js";
+import { describeRange, getShortfall, RangePicker, zoomTo } from "../shared/range_picker.js";
 import { describeStep, explainChart, getRefreshInterval } from "../shared/reading_charts.js";
 import { explainPeriods } from "../shared/reading_kinds.js";
 import { DownloadButton } from "../shared/readings_download.js";
@@ -20,18 +21,15 @@ import { StateTimeline } from "../shared/state_timeline.js";
 import { listDeviceDelays, useOverview } from "../shared/status.js";
 import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
-import { zone } from "../shared/time.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
 
-/** @import { Reading, Statistic, Values } from "../shared/chart_lines.js" */
+/** @import { Reading, Statistic } from "../shared/chart_lines.js" */
+/** @import { Charts, History } from "../shared/chart_loading.js" */
 /** @import { Line } from "../shared/lines.js" */
 /** @import { Column } from "../shared/table.js" */
-/** @import { TimeRange } from "../shared/time_range.js" */
 /** @typedef {Reading & { text: string }} Offer */
-/** @typedef {Reading & { label: string, unit?: string } & Values} History */
 /** @typedef {History & { line: Line, total: ReturnType<typeof summarizeLine> }} Row */
-/** @typedef {Api.Grid & { histories: History[], note?: string }} Charts */
 
 const DEFAULT_RANGE = { last: 86400 };
 const INTERVALS_S = [60, 300, 900, 3600, DAY_S];
@@ -73,53 +71,6 @@ function listOffers({ device, readings, register = {}, decoded_name: decodedName
   const deviceName = register.name || decodedName;
   const label = deviceName ? `${deviceName} (${details})` : device;
   return readings.map((name) => ({ device, name, text: `${label}: ${name}` }));
-}
-
-/**
- * Return a device's name. If another device of the chart shares it, add the site or else the id, as panels do.
- * @param {string} device
- * @param {Api.Series} answer
- * @param {Api.Series[]} answers
- */
-function labelDevice(device, { name, site }, answers) {
-  const namesakes = answers.filter((other) => other.name === name);
-  if (!name || namesakes.length === 1) {
-    return name ?? device;
-  }
-  const isAloneAtSite = site && namesakes.filter((other) => other.site === site).length === 1;
-  return `${name} (${isAloneAtSite ? site : device})`;
-}
-
-/**
- * @param {Reading[]} readings
- * @param {TimeRange} range
- * @param {number | undefined} interval In seconds. Without it, the width of the window decides.
- * @returns {Promise<Charts>}
- */
-async function loadCharts(readings, range, interval) {
-  const grid = interval ? { interval } : { points: clamp(innerWidth, 100, 800) };
-  const common = Object.entries({ ...resolveNow(range), zone, ...grid });
-  const devices = [...new Set(readings.map(({ device }) => device))];
-  /** @type {Api.Series[]} */
-  const answers = await Promise.all(
-    devices.map((device) => {
-      const names = readings.filter((reading) => reading.device === device).map(({ name }) => ["name", name]);
-      return get("series", [["device", device], ...common, ...names]);
-    }),
-  );
-  const { from, to, note } = answers[0];
-  const step = Math.max(...answers.map((answer) => answer.step));
-  const histories = readings.map((reading) => {
-    const answer = answers[devices.indexOf(reading.device)];
-    const own = answer.readings.find(({ name }) => name === reading.name) ?? NO_BUCKETS;
-    // A device whose raw rows are incomplete has minutes where the others have seconds.
-    const buckets = answer.step === step ? own : mergeBuckets(own, (at) => Math.floor(at / step) * step);
-    const unit = new Map(Object.entries(answer.units ?? {})).get(reading.name);
-    const label = labelDevice(reading.device, answer, answers);
-    const states = answer.states?.find(({ name }) => name === reading.name);
-    return { ...reading, label, unit, buckets, states };
-  });
-  return { from, to, step, histories, note };
 }
 
 /**
@@ -379,6 +330,26 @@ function useDefaultReadings(devices) {
   }, [devices]);
 }
 
+/**
+ * The legend may be below the screen, so the title names the device if there is only one.
+ * @param {History[]} histories
+ */
+function chooseTitle(histories) {
+  return listDevices(histories).length === 1 ? `Charts: ${histories[0].label}` : "Charts";
+}
+
+/** @param {{ surplus: number, unknownCount: number }} props */
+function LinkNotes({ surplus, unknownCount }) {
+  const notes = [];
+  if (surplus) {
+    notes.push(`A chart has at most ${LINES_MAX} lines. Left out: the link’s last ${countOf(surplus, "line")}.`);
+  }
+  if (unknownCount) {
+    notes.push(`Left out: ${countOf(unknownCount, "device")} of this link that could not be found.`);
+  }
+  return html`<${Warnings} id="link-notes" sentences=${notes} />`;
+}
+
 function ChartsPage() {
   const params = useUrlParams();
   const range = parseRange(params) ?? DEFAULT_RANGE;
@@ -399,18 +370,23 @@ function ChartsPage() {
     refreshS: getRefreshInterval(range),
   });
   useDefaultReadings(list.data?.devices);
+  const loaded = load ? charts.data : undefined;
+  const shown = loaded?.charts;
+  const title = chooseTitle(shown?.histories ?? []);
+  usePageTitle(title);
 
+  // The lines of unknown devices have no button to remove them, so the next edit drops them from the link.
+  const unknownDevices = loaded?.unknownDevices ?? [];
+  const known = omitDevices(readings, unknownDevices);
   const offered = list.data?.devices.flatMap(listOffers) ?? [];
   const remove = (/** @type {Reading} */ removed) =>
-    chooseReadings(readings.filter((other) => nameReading(other) !== nameReading(removed)));
+    chooseReadings(known.filter((other) => nameReading(other) !== nameReading(removed)));
   const hint =
     list.data?.count === 0 && !typed
       ? html`No device has sent anything yet. ${!isLimited && html`<a href="./">Show the first steps</a>`}`
       : "No line yet. Add a reading below.";
-  const surplusNote = `A chart has at most ${LINES_MAX} lines. Left out: the link’s last ${countOf(surplus, "line")}.`;
-  const shown = load && charts.data;
   return html`
-    <div class="top"><h1>Charts</h1><p class="soft" id="span">${describeRange(range)}</p></div>
+    <div class="top"><h1>${safeText(title)}</h1><p class="soft" id="span">${describeRange(range)}</p></div>
     <div class="bar"><${RangePicker} range=${range} /></div>
     <div class="bar">
       <${LineOptions} interval=${interval} statistic=${statistic} />
@@ -420,13 +396,13 @@ function ChartsPage() {
       </div>
     </div>
     <section id="lines">
-      <${Warnings} sentences=${surplus ? [surplusNote] : []} />
+      <${LinkNotes} surplus=${surplus} unknownCount=${unknownDevices.length} />
       ${load && html`<${ErrorNotice} error=${charts.error} reload=${charts.reload} />`}
       ${shown && html`<${ChartsAndTable} charts=${shown} statistic=${statistic} onRemove=${remove} />`}
-      ${!load && list.data && html`<p class="soft">${hint}</p>`}
+      ${!known.length && list.data && html`<p class="soft">${hint}</p>`}
       <${ErrorNotice} error=${list.error} reload=${list.reload} />
-      <${AddForm} readings=${readings} offered=${offered} onType=${setTyped} />
-      <${SelectionForm} readings=${readings} />
+      <${AddForm} readings=${known} offered=${offered} onType=${setTyped} />
+      <${SelectionForm} readings=${known} />
     </section>
   `;
 }
