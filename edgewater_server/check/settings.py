@@ -20,13 +20,14 @@ from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.container import is_container
+from edgewater_server.console.map_tiles import list_tile_warnings
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.log_server.settings import check_settings as check_log_settings
 from edgewater_server.mqtt_broker.acl import parse_grants
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.absent_secrets import find_absent_secrets, is_special_file
-from edgewater_server.stack.settings_check import errors_in_section, load_sections
+from edgewater_server.stack.settings_check import add_location, errors_in_section, load_sections
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.definition.rules import Mapping
@@ -92,6 +93,8 @@ def _check_services(configuration: StackConfig, host: str) -> list[str]:
     with errors_in_section(file, "log"):
         if "log" in settings and not configuration.external_log:
             check_log_settings(settings["log"])
+    if "console" in settings:
+        warnings += [add_location(warning, file, "console") for warning in list_tile_warnings(settings["console"])]
 
     for section in ("bridge", "agent", "mapping", "gateway"):
         _check_mqtt_client(configuration, section)

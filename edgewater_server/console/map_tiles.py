@@ -8,7 +8,7 @@ from typing import NamedTuple
 from edgewater.errors import SettingsError
 from edgewater_server.console_settings import ConsoleSettings
 
-__all__ = ["MapTiles", "parse_map_tiles"]
+__all__ = ["MapTiles", "list_tile_warnings", "parse_map_tiles"]
 
 # The origin goes into a header, and a content security policy cannot name an IPv6 address.
 _URL = re.compile(r"(?P<origin>https?://[A-Za-z0-9.-]+(?::[0-9]{1,5})?)/[!-~]+")
@@ -39,3 +39,14 @@ def parse_map_tiles(settings: ConsoleSettings) -> MapTiles | None:
             "without a user, and with a key in place of any other placeholder"
         )
     return MapTiles(settings.map_tiles, match["origin"], settings.map_attribution)
+
+
+def list_tile_warnings(settings: ConsoleSettings) -> list[str]:
+    """Warn of tiles without a credit. That is no error, because the tiles may be the user's own."""
+    if not settings.map_tiles or settings.map_attribution.strip():
+        return []
+    warning = (
+        "[console] map_tiles is set without map_attribution, but most providers require a credit on the map; "
+        'for OpenStreetMap, set map_attribution = "© OpenStreetMap contributors, openstreetmap.org/copyright"'
+    )
+    return [warning]

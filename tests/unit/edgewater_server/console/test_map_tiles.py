@@ -4,6 +4,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import SettingsError
+from edgewater_server.check.settings import check_settings
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.console.monitoring.status_poller import StatusPoller
@@ -44,3 +45,20 @@ def test_invalid_address_is_refused_without_being_quoted(url, message):
     with pytest.raises(SettingsError, match=message) as raised:
         parse_map_tiles(ConsoleSettings(map_tiles=url))
     assert "invalid/" not in str(raised.value)
+
+
+def test_check_warns_of_tiles_without_a_credit_until_its_advice_is_followed(tmp_path):
+    file = tmp_path / "edgewater.toml"
+    file.write_text("[console]\n")
+    assert check_settings(file, "").findings.warnings == []
+
+    settings = '[console]\nmap_tiles = "https://tiles.invalid/{z}/{x}/{y}.png?key=hidden"\n'
+    file.write_text(settings)
+    findings = check_settings(file, "").findings
+    (warning,) = findings.warnings
+    assert warning.startswith(f"{file}:2: ")
+    assert ("hidden" in warning, findings.errors) == (False, [])
+
+    file.write_text(settings + warning.rpartition(", set ")[2], "utf-8")
+    findings = check_settings(file, "").findings
+    assert (findings.warnings, findings.errors) == ([], [])
