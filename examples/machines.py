@@ -70,12 +70,13 @@ job.sql(
     stored=True,
 )
 # Periods above 90 that last at least 30 seconds.
+# With a retention, a session needs a longest duration. So `split` ends each at midnight, where a new one begins.
 job.sql(
     "hot",
     """
     WITH above AS (FROM readings WHERE value > 90)
     SELECT device, name, window_start AS start, max(ts) AS stop
-    FROM session(above, gap := INTERVAL '30 s', key := (device, name))
+    FROM session(above, gap := INTERVAL '30 s', key := (device, name), split := INTERVAL '1 day')
     GROUP BY ALL HAVING max(ts) - window_start >= INTERVAL '30 s'
 """,
     stored=True,
@@ -86,7 +87,7 @@ job.sql(
     """
     WITH running AS (FROM readings WHERE name = 'power' AND value > 100)
     SELECT device, window_start AS start, max(ts) AS stop, avg(value) AS power
-    FROM session(running, gap := INTERVAL '5 min', key := device) GROUP BY ALL
+    FROM session(running, gap := INTERVAL '5 min', key := device, split := INTERVAL '1 day') GROUP BY ALL
 """,
     stored=True,
 )

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+import pytest
 
 from edgewater.testing import JobKit
 from lake.commits import open_commits
@@ -83,15 +84,21 @@ def test_results_do_not_depend_on_batch_boundaries_or_late_rows() -> None:
     JobKit(JOB).assert_any_cut("readings", rows)
 
 
-def test_every_table_is_stored_and_refreshed_incrementally_by_device(tmp_path: Path) -> None:
+@pytest.mark.parametrize("retention_s", [{}, {"readings": 30 * 86400}], ids=["kept", "30 days as in operate.md"])
+def test_every_table_is_stored_and_refreshed_incrementally_by_device(tmp_path: Path, retention_s) -> None:
     rows = readings(3)
     with open_commits(tmp_path, create=True) as lake:
         doors = rows.drop_columns(["name", "value"]).append_column("open", pa.array([True] * 3))
         lake.write({"readings": rows, "doors": doors, "machines": pa.table({"device": ["a"], "site": ["north"]})})
-        register_job(lake, load_job(JOB))
-        refresh(lake)
+        register_job(lake, load_job(JOB), retention_s)
+        refresh(lake, retention_s=retention_s)
         found = describe_tables(lake.snapshot())
     assert len(found) == 10
     for table in found:
         assert (table.entry.kind, table.status.waiting_for, table.status.problem) == ("stored", (), "")
         assert table.status.refresh.startswith("incremental by device and "), table
+
+
+def test_run_across_midnight_is_split_there() -> None:
+    runs = tables("power", [200] * 4, start=FIRST - timedelta(minutes=2), every_s=60)["runs"]
+    assert sorted((row["start"].minute, row["stop"].minute) for row in runs) == [(0, 1), (58, 59)]
