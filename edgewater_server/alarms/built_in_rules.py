@@ -15,7 +15,7 @@ from .audiences import choose_for_outage, choose_substitutes, list_operators
 from .calls.queue import CallQueue
 from .control_alarms import ControlAlarms
 from .controls.loop import ControlLoop
-from .occurrence import Occurrence
+from .occurrence import AlarmKey, Occurrence
 from .timeline import Timeline
 from .tracker import AlarmRecord, AlarmTracker
 
@@ -54,7 +54,7 @@ class BuiltInEvaluator:
         def raise_after(name: str, since: datetime, after: timedelta, to: set[str], text: str) -> Iterator[Occurrence]:
             started = previous.get(name) or steady - (now - since)
             self._trouble_since[name] = started
-            if steady - started >= after or tracker.is_holding((name, "", "", "")):
+            if steady - started >= after or tracker.is_holding(AlarmKey(name)):
                 rule = AlarmRule(name=name, kind=RuleKind.BUILT_IN, to=tuple(sorted(to)), text="{why}")
                 yield Occurrence(rule, "", "", now - (steady - started), more={"why": text})
 
@@ -85,7 +85,7 @@ class BuiltInEvaluator:
         for restart in self._calls.restarts.list_restarts(rules):
             device, function = restart.target
             name = f"Edgewater saw {function} restart on {device}"
-            if (name, "", "", "") in tracker.closed and not restart.will_repeat:
+            if AlarmKey(name) in tracker.closed and not restart.will_repeat:
                 self._calls.restarts.dismiss(restart.target)
             else:
                 to = {other for receiver in restart.receivers for other in choose_substitutes(rules, receiver)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo
+from typing import NamedTuple
 
 from edgewater.protocol.names import label_device
 from edgewater.text.numbers import choose_digits, format_exact, format_number, format_pair
@@ -35,8 +36,15 @@ UNAVAILABLE = "its reading is unavailable"
 
 _PROBLEM_CHARACTERS_MAX = 600
 
-AlarmKey = tuple[str, str, str, str]
-"""The rule, device, site (only if there is no device) and reading. At most one alarm is open for each key."""
+
+class AlarmKey(NamedTuple):
+    """At most one alarm is open for each key. It is stored as an array, so the fields keep their order."""
+
+    rule: str
+    device: str = ""
+    site: str = ""
+    """Set only if there is no device."""
+    reading: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +74,7 @@ class Occurrence:
     @property
     def key(self) -> AlarmKey:
         """The key that identifies this alarm across evaluations."""
-        return self.alarm.name, self.device, self.site, self.reading
+        return AlarmKey(self.alarm.name, self.device, self.site, self.reading)
 
     def format_texts(self, details: Mapping[str, str], zone: tzinfo | None) -> tuple[str, str]:
         """Return the text of the first notification, and the subject that later notifications use.

@@ -382,7 +382,7 @@ def _began_together(first: _Tracked, second: _Tracked, stack: _Stack) -> bool:
 
 def _get_alarm_key(rule: str, alarm: tuple[str, str]) -> AlarmKey:
     device, reading = alarm
-    return rule, device, "", reading
+    return AlarmKey(rule, device, reading=reading)
 
 
 def _describe_problems(problems: list[Condition]) -> str:

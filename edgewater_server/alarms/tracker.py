@@ -94,7 +94,7 @@ class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     @property
     def key(self) -> AlarmKey:
         """The same key as `Occurrence.key`."""
-        return self.rule, self.device, "" if self.device else self.site, self.reading
+        return AlarmKey(self.rule, self.device, "" if self.device else self.site, self.reading)
 
     def format_event(self, event: str, zone: tzinfo | None, user: str = "") -> str:
         """Return the text of a notification. `user` is the one who has acknowledged the alarm."""

@@ -24,6 +24,7 @@ from edgewater_server.alarms.definition.config_types import (
     is_unavailable,
     sanitize_field,
 )
+from edgewater_server.alarms.occurrence import AlarmKey
 from edgewater_server.alarms.silence.last_values import list_tables
 from edgewater_server.alarms.thresholds.values import ValueSource, read_latest_arrivals
 from edgewater_server.alarms.timeline import Timeline
@@ -66,7 +67,7 @@ class DemandFinder:
 
     def find(self, tracker: AlarmTracker, snapshot: InternalSnapshot) -> dict[TargetKey, Demands]:
         """Return the demands of the targets that have any."""
-        holding = {(name, device) for name, device, _, _ in tracker.list_holding_keys() if name in self._rules}
+        holding = {(key.rule, key.device) for key in tracker.list_holding_keys() if key.rule in self._rules}
         ordered = sorted(holding, key=lambda alarm: (self._ranks[alarm[0]], alarm[1]))
         alarms = [(self._rules[name], device) for name, device in ordered]
         self._refresh_readings([(rule, device) for rule, device in alarms if not rule.is_event], snapshot)
@@ -92,7 +93,7 @@ class DemandFinder:
             return self._has_fresh_reading(rule, device, expires_s)
 
         # An event needs no further reading. Nor can one make an old event from a backlog current.
-        key = rule.name, device, "", rule.reading
+        key = AlarmKey(rule.name, device, reading=rule.reading)
         entry = tracker.open.get(key) or tracker.closed[key]
         return self._timeline.get_age_s(entry.since) < rule.lasts_s + expires_s
 

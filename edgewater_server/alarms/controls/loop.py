@@ -214,7 +214,8 @@ class ControlLoop:
             if rule in self._difference.rules:
                 return True
             # An alarm that holds, and acts no more, has lost its `force` or `set` by an edit.
-            return any(key[:2] == (rule, device) for key in (*tracker.ended_by_edit, *tracker.list_holding_keys()))
+            keys = (*tracker.ended_by_edit, *tracker.list_holding_keys())
+            return any(key.rule == rule and key.device == device for key in keys)
 
         for key, target in self._targets.active.items():
             if self._is_restored:

@@ -76,7 +76,7 @@ class Notification:
     def key(self) -> AlarmKey:
         """The key of the alarm that this message is about."""
         device = self.fields["device"]
-        return self.fields["alarm"], device, "" if device else self.fields["site"], self.fields["reading"]
+        return AlarmKey(self.fields["alarm"], device, "" if device else self.fields["site"], self.fields["reading"])
 
     @property
     def number(self) -> str:

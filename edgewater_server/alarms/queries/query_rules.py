@@ -190,7 +190,7 @@ class QueryEvaluator:
         """Evaluate the rules that are due. Return all their alarms that are open, and those that have just ended."""
         keys = defaultdict[str, list[AlarmKey]](list)
         for key in self._conditions:
-            keys[key[0]].append(key)
+            keys[key.rule].append(key)
 
         ended: list[Occurrence | None] = []
         for group in self._change_groups:

@@ -206,7 +206,7 @@ class NoDataEvaluator:
         """Return the listed children that have no alarm of their own, by gateway."""
         by_gateway = defaultdict[str, list[Child]](list)
         for name in children:
-            if name in devices and (alarm.name, name, "", "") not in self._silent:
+            if name in devices and AlarmKey(alarm.name, name) not in self._silent:
                 timeout_s = alarm.silent_s or _usual_timeout_s(devices[name])
                 by_gateway[get_gateway(name)].append(Child(name, self._seen[name].steady_s, timeout_s))
         return by_gateway
@@ -228,7 +228,7 @@ class NoDataEvaluator:
             return
         watched = {name: [child for child in children if watches(child.name)] for name, children in by_gateway.items()}
         for name in self._buses.absorb(new, watched):
-            self._silent.pop((watches.rule.name, name, "", ""), None)
+            self._silent.pop(AlarmKey(watches.rule.name, name), None)
 
     def _update_seen(self, devices: Mapping[str, DevicePresence]) -> None:
         """Convert each last-seen time while it is new. Later it could belong to either side of a step back."""
@@ -326,7 +326,7 @@ class NoDataEvaluator:
         if gateway is None or gateway["ended"] or gateway["silent"]:
             return math.inf
 
-        has_alarm = any((rule, gateway_name, "", "") in self._silent for rule in self._rule_names)
+        has_alarm = any(AlarmKey(rule, gateway_name) in self._silent for rule in self._rule_names)
         return due_s if self._seen[gateway_name].steady_s > due_s and not has_alarm else math.inf
 
     def take_changes(self) -> dict[str, StateEntries]:

@@ -261,7 +261,7 @@ class SilentReadingEvaluator:
         since_s = max(last.steady_s, *restarts_s)
         outages = sightings.listening.list_outages(since_s, sender, sender_name)
         due_s = compute_deadline_s(since_s, timeout_s, normal_gap_s, outages)
-        is_covered = (rule.name, "", site, "") in self._silent or (rule.name, sender_name, "", "") in self._silent
+        is_covered = AlarmKey(rule.name, site=site) in self._silent or AlarmKey(rule.name, sender_name) in self._silent
         if present_s <= due_s or is_covered:
             return None
         if seen.steady_s > due_s:
@@ -336,7 +336,7 @@ def _get_source(rule: AlarmRule) -> Source:
 
 
 def _get_key(rule: AlarmRule, device: str) -> AlarmKey:
-    return rule.name, device, "", rule.reading
+    return AlarmKey(rule.name, device, reading=rule.reading)
 
 
 def _is_watched(rule: AlarmRule, device: str, device_details: DeviceDetails) -> bool:
