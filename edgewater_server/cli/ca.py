@@ -16,7 +16,7 @@ from edgewater.cli.parser import make_duration_type
 from edgewater.errors import SettingsError, quote_value
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.clock import format_utc_minute
-from edgewater.system.network.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import Address, format_host_port
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.plurals import count_of
 from edgewater.tls.certificate_names import is_host, is_user
@@ -278,7 +278,7 @@ def _print_token(authority: CertificateAuthority, arguments: argparse.Namespace,
     host, _ = parse_ca_url(url)
     controller = _controller_address(arguments.controller or authority.store.setting("controller"), host)
     if arguments.url and not arguments.controller:
-        controller = format_host_port(host, int(controller.rpartition(":")[2]))
+        controller = format_host_port(host, Address.parse(controller).port)
 
     now_s = _now_s()
     token = authority.create_token(arguments.name, arguments.host, url, life_s, now_s)

@@ -18,6 +18,7 @@ import msgspec
 from edgewater.errors import StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
+from edgewater.system.network.listen_addresses import Address
 
 __all__ = [
     "CLUSTER_FOLDER",
@@ -71,6 +72,12 @@ class Cluster:
     @property
     def others(self) -> tuple[Host, ...]:
         return tuple(host for host in self.hosts if host.name != self.own_name)
+
+    @property
+    def own_broker(self) -> Address | None:
+        """The address at which the other hosts know this one's broker, if the list has it."""
+        broker = next((host.broker for host in self.hosts if host.name == self.own_name), "")
+        return Address.parse(broker) if broker else None
 
     def get_identity(self, role: str) -> Path:
         """Return the folder with the certificate for `service:ROLE`, such as that of the bridge or the gateway."""

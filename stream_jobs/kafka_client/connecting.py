@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from edgewater.errors import RetryError, StopError
+from edgewater.system.network.listen_addresses import Address
 from stream_jobs.kafka_connection import KafkaConnection
 
 from .kafka_python import KafkaConnectionManager, KafkaNetClient, NetworkSelector, kafka_errors, translate_error
@@ -142,7 +143,7 @@ def create_client(
         has_answered = any(manager.has_answered for manager in managers)
         raise _explain_refusal(connection, context, error, has_answered=has_answered) from error
     try:
-        nodes = [(node.host, node.port) for manager in managers for node in manager.cluster.brokers()]
+        nodes = [Address(node.host, node.port) for manager in managers for node in manager.cluster.brokers()]
         probe_advertised_nodes(connection, context, nodes)
     except RetryError:
         with contextlib.suppress(kafka_errors.KafkaError, OSError):

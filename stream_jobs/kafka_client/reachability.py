@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import BinaryIO
 
 from edgewater.errors import RetryError, SettingsError, redact_url
-from edgewater.system.network.listen_addresses import format_host_port
+from edgewater.system.network.listen_addresses import Address
 from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca, is_without_tls
 from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_connection import KafkaConnection
@@ -42,8 +42,6 @@ _SASL_HANDSHAKE_KEY = 17
 _RESPONSE_BYTES_MAX = 4096
 _MECHANISM = re.compile(rb"\x00[\x01-\x14]([A-Z0-9_-]+)")
 _ADDRESS = re.compile(r"\[?([^\s/@\[\]]+?)\]?:([0-9]{1,5})")
-
-Address = tuple[str, int]
 
 
 class InvalidServersError(SettingsError):
@@ -73,12 +71,12 @@ def _probe_until_one_answers(
     connection: KafkaConnection, context: ssl.SSLContext | None, addresses: Sequence[Address], advice: str
 ) -> None:
     failure: RetryError | None = None
-    for host, port in addresses:
-        server = f"{connection.service} at {format_host_port(host, port)}"
+    for address in addresses:
+        server = f"{connection.service} at {address}"
         try:
-            with contextlib.closing(socket.create_connection((host, port), timeout=CONNECT_TIMEOUT_S)) as plain:
+            with contextlib.closing(socket.create_connection(address, timeout=CONNECT_TIMEOUT_S)) as plain:
                 if context is not None:
-                    _probe_tls(connection, plain, context, host, server)
+                    _probe_tls(connection, plain, context, address.host, server)
         except RetryError as error:
             failure = error
         except (OSError, UnicodeError) as error:
@@ -100,7 +98,7 @@ def _parse_addresses(connection: KafkaConnection) -> list[Address]:
             raise InvalidServersError(
                 f"bootstrap_servers is {redact_url(connection.bootstrap_servers)!r}; write host:port,..."
             )
-        addresses.append((match[1], int(match[2])))
+        addresses.append(Address(match[1], int(match[2])))
     return addresses
 
 

@@ -9,11 +9,12 @@ import errno
 import ipaddress
 import os
 import socket
+from typing import NamedTuple
 
 from edgewater.errors import StopError
 from edgewater.system.operating_system import set_keepalive_idle
 
-__all__ = ["client_host", "enable_tcp_keepalive", "format_host_port", "is_loopback", "listen_error"]
+__all__ = ["Address", "client_host", "enable_tcp_keepalive", "format_host_port", "is_loopback", "listen_error"]
 
 KEEPALIVE_AFTER_S = 60
 KEEPALIVE_EVERY_S = 10
@@ -26,6 +27,22 @@ _ADVICE_BY_ERRNO = {
     errno.EADDRNOTAVAIL: "this machine has no such address; give another --host",
     errno.EACCES: "ports below 1024 need rights; give another --port (0: any free one)",
 }
+
+
+class Address(NamedTuple):
+    """A host and a port, whose text is `HOST:PORT`. An IPv6 address has brackets only in the text."""
+
+    host: str
+    port: int
+
+    @classmethod
+    def parse(cls, text: str) -> Address:
+        """Split a text that `format_host_port()` has made. This does not validate a user's input."""
+        host, _, port = text.rpartition(":")
+        return cls(host.strip("[]"), int(port))
+
+    def __str__(self) -> str:
+        return format_host_port(self.host, self.port)
 
 
 def is_loopback(host: str) -> bool:

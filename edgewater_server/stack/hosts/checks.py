@@ -10,7 +10,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
 from edgewater.settings.loading import load_settings
 from edgewater.settings.toml_file import TomlFile
-from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
 from edgewater_server.site.configuration import StackConfig
@@ -134,20 +134,18 @@ def check_original_stopped(cluster: Cluster) -> None:
 
 def find_running_original(cluster: Cluster) -> str:
     """Return this host's address if a broker of the cluster answers there, or "". Call it before this host's starts."""
-    address = next((host.broker for host in cluster.hosts if host.name == cluster.own_name), "")
-    return address if address and _is_broker_running(address, cluster.get_identity("bridge")) else ""
+    address = cluster.own_broker
+    return str(address) if address and _is_broker_running(address, cluster.get_identity("bridge")) else ""
 
 
-def _is_broker_running(address: str, identity: Path) -> bool:
-    host, _, port = address.rpartition(":")
-    host = host.strip("[]")
+def _is_broker_running(address: Address, identity: Path) -> bool:
     try:
         context = get_service_context(str(identity), MQTT_SERVICE)
         assert context is not None, "there is an identity"
         # Only a handshake shows that, because a container's published port accepts connections without a broker.
         with (
-            socket.create_connection((host, int(port)), _PROBE_TIMEOUT_S) as connection,
-            context.wrap_socket(connection, server_hostname=host),
+            socket.create_connection(address, _PROBE_TIMEOUT_S) as connection,
+            context.wrap_socket(connection, server_hostname=address.host),
         ):
             return True
     except (OSError, EdgewaterError):

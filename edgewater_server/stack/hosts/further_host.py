@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
 from edgewater.status.services import HostSyncEntry
-from edgewater.system.network.listen_addresses import is_loopback
+from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.cluster_mappings import check_cluster_mappings
 from edgewater_server.stack.boot_plan import BootPlan
@@ -92,7 +92,7 @@ class FurtherHost:
         self._ports = self._choose_ports(saved_ports)
         if self._is_joining:
             self._join()
-        if not self._requested_host and self._read_own_broker().startswith("["):
+        if not self._requested_host and ":" in self._read_own_host():
             self.host = "::"
 
         self._sync = HostSync(directory, self._ports.port, self._output.log_event)
@@ -122,17 +122,20 @@ class FurtherHost:
         action = "join, and the line has not been used" if self._is_joining else "start as a host of its cluster"
         raise StopError(f"this machine cannot {action}:" + "".join(f"\n  {problem}" for problem in problems))
 
-    def _read_own_broker(self) -> str:
-        """Return the HOST:PORT at which the other hosts know this one's broker, or ""."""
+    def _read_own_broker(self) -> Address | None:
         cluster = read_cluster(self._options.directory)
-        hosts = () if cluster is None else cluster.hosts
-        return next((host.broker for host in hosts if cluster and host.name == cluster.own_name), "")
+        return None if cluster is None else cluster.own_broker
+
+    def _read_own_host(self) -> str:
+        """Return the name or IP address by which the other hosts know this one, or ""."""
+        broker = self._read_own_broker()
+        return "" if broker is None else broker.host
 
     def _choose_ports(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
         stack = self._stack
         known_ports = dict(saved_ports) if self._has_joined else {}
         if broker := self._read_own_broker():
-            known_ports.setdefault("mqtts", int(broker.rpartition(":")[2]))  # ports.json may have been deleted.
+            known_ports.setdefault("mqtts", broker.port)  # ports.json may have been deleted.
 
         settings = load_settings(MqttSettings, "mqtt", file=stack.configuration.file)
         requested = get_requested_port(self._options.mqtt_port, stack.configuration)
@@ -191,7 +194,7 @@ class FurtherHost:
         return ""
 
     def format_lines(self) -> RoleLines:
-        host = self._read_own_broker().rpartition(":")[0].strip("[]") or self.host
+        host = self._read_own_host() or self.host
         return RoleLines(host, "console on the first host, which also runs the project's function files")
 
     def get_sync_status(self) -> HostSyncEntry | None:

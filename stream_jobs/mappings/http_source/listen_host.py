@@ -19,12 +19,12 @@ def choose_listen_host(configured: str) -> str:
     if cluster is None or cluster.is_first or not _is_foreign(configured):
         return configured
 
-    for host in cluster.hosts:
-        if host.name == cluster.own_name:
-            address = host.broker.rpartition(":")[0].strip("[]")
-            _log.info("[mapping] http_host is %s, which this host does not have; listening on %s", configured, address)
-            return address
-    return configured
+    broker = cluster.own_broker
+    if broker is None:
+        return configured
+
+    _log.info("[mapping] http_host is %s, which this host does not have; listening on %s", configured, broker.host)
+    return broker.host
 
 
 def _is_foreign(host: str) -> bool:
