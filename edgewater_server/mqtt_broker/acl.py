@@ -24,7 +24,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from sys import getsizeof
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, cast
 
 from edgewater.errors import SettingsError, quote_value
 from edgewater.limits import MIB
@@ -36,15 +36,16 @@ from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_byte
 
 from .command_topics import COMMAND_SENDERS, CommandTopic, select_own_commands
 
-__all__ = ["AccessControlList", "AclRule", "Action", "build_command_rules", "build_rules", "parse_grants"]
+__all__ = ["Access", "AccessControlList", "AclRule", "Action", "build_command_rules", "build_rules", "parse_grants"]
 
+Access = Literal["read", "write", "readwrite", "deny"]
 Action = Literal["publish to", "read", "subscribe to"]
 ANY_USER = "%u"
 GRANTS_MAX = 1000
 CACHED_BYTES_MAX = 48 * MIB
 CACHED_TOPIC_CHARACTERS_MAX = 200
 _SERVICES = ("bridge", "controller", "gateway", "import", "operator", "worker")
-_ACTIONS_BY_ACCESS: dict[str, tuple[Action, ...]] = {
+_ACTIONS_BY_ACCESS: dict[Access, tuple[Action, ...]] = {
     "read": ("read",),
     "write": ("publish to",),
     "readwrite": ("read", "publish to"),
@@ -59,7 +60,7 @@ class AclRule(NamedTuple):
     """One rule. `user` is a user name, "" for anonymous clients, or ANY_USER, whose `filter` may contain %u."""
 
     user: str
-    access: str
+    access: Access
     filter: str
 
 
@@ -150,7 +151,8 @@ def parse_grants(text: str) -> list[AclRule]:
                 f"grants has {quote_value(entry)}; write NAME read|write|readwrite|deny FILTER, as in "
                 "'%u read plant/%u/set' (each device) or 'service:mapping read tele/#'"
             )
-        grants.append(AclRule(*parts))
+        user, access, topic_filter = parts
+        grants.append(AclRule(user, cast("Access", access), topic_filter))
     if len(grants) > GRANTS_MAX:
         raise SettingsError(f"grants has {len(grants)} rules; at most {GRANTS_MAX} are allowed")
     return grants

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from edgewater.errors import RejectError
 from edgewater.protocol.topic_filters import filter_covers
 
-from .acl import AclRule, Action
+from .acl import Access, AclRule, Action
 from .command_topics import CommandTopic
 
 __all__ = [
@@ -33,6 +33,11 @@ _WRITE_FILTERS = ("tele/{}/#", "stat/{}/#")
 LEVELS_BEFORE_LOGIN = frozenset(text.partition("/")[0] for text in (*_READ_WRITE_FILTERS[1:], *_WRITE_FILTERS))
 _READ_FILTERS = ("cmnd/{}/#", "cmnd/tasmotas/#", "shellies/command")
 """The last two filters are broadcasts to all devices of one brand."""
+_FILTERS_BY_ACCESS: dict[Access, tuple[str, ...]] = {
+    "readwrite": _READ_WRITE_FILTERS,
+    "write": _WRITE_FILTERS,
+    "read": _READ_FILTERS,
+}
 _DISCOVERY_PREFIXES = ("esphome/discover", "homeassistant/", "shellies/announce", "tasmota/")
 _SHARED_TOP_LEVELS = (
     _EDGEWATER_LEVEL,
@@ -78,6 +83,6 @@ def is_routine_denial(action: Action, topic: str) -> bool:
 def sensor_rules(name: str) -> list[AclRule]:
     """Return the ACL rules of the password user `name`."""
     rules = [AclRule(name, "deny", f"{_EDGEWATER_LEVEL}/#")]
-    for access, filters in (("readwrite", _READ_WRITE_FILTERS), ("write", _WRITE_FILTERS), ("read", _READ_FILTERS)):
+    for access, filters in _FILTERS_BY_ACCESS.items():
         rules += [AclRule(name, access, template.format(name)) for template in filters]
     return rules
