@@ -23,6 +23,7 @@ import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Literal, cast, get_args
 from urllib.parse import quote, unquote
 
 from edgewater.errors import LimitError, RejectError, StopError, quote_value
@@ -46,6 +47,7 @@ __all__ = [
     "ROLES",
     "ConsoleUser",
     "ConsoleUsers",
+    "Role",
     "has_had_users",
     "has_users",
     "read_users",
@@ -62,7 +64,8 @@ NO_USERS_LEFT = (
     "the console has no users left and stays closed; add one with `edgewater console password NAME`. To open it to "
     f"everyone on its machine, delete {FILE} and {MARKER_FILE} in the data folder, and start it again"
 )
-ROLES = ("look", "change")
+Role = Literal["look", "change"]
+ROLES = get_args(Role)
 USERS_MAX = 100
 PASSWORD_CHARACTERS_MIN = 8
 PASSWORD_CHARACTERS_MAX = 200
@@ -77,7 +80,7 @@ log = logging.getLogger("edgewater.console")
 class ConsoleUser:
     """A user's role and password hash. A viewer with a `limit` sees only the devices that it selects."""
 
-    role: str
+    role: Role
     scrypt: str
     limit: Selector | None = None
 
@@ -111,7 +114,7 @@ def _read_unlimited_users(directory: Path) -> dict[str, ConsoleUser]:
         _MALFORMED.format(options=""),
         is_valid=lambda role, scrypt: role in ROLES and is_password_hash(scrypt),
     )
-    return {name: ConsoleUser(*fields) for name, fields in users.items()}
+    return {name: ConsoleUser(cast("Role", role), scrypt) for name, (role, scrypt) in users.items()}
 
 
 def _read_limited_users(directory: Path) -> dict[str, ConsoleUser]:
@@ -141,7 +144,9 @@ def _parse_limit(devices: str) -> Selector | None:
     return selector
 
 
-def set_password(directory: Path, name: str, password: str, role: str = "", devices: str | None = None) -> ConsoleUser:
+def set_password(
+    directory: Path, name: str, password: str, role: Role | None = None, devices: str | None = None
+) -> ConsoleUser:
     """Add a user or change a password. Raise RejectError if an argument is invalid.
 
     Without `role`, an existing user keeps the role, and a new user becomes an editor (`change`). The selector
@@ -202,7 +207,7 @@ def _check_user_exists(users: Mapping[str, ConsoleUser], name: str) -> None:
 
 
 def _write_users(directory: Path, users: Mapping[str, ConsoleUser], changed_name: str) -> None:
-    unlimited = {}
+    unlimited: dict[str, tuple[str, str]] = {}
     limited = {}
     for name, user in users.items():
         if user.limit is None:

@@ -20,6 +20,7 @@ from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import (
     NO_USERS_LEFT,
     ConsoleUser,
+    Role,
     has_users,
     read_users,
     remove_user,
@@ -33,9 +34,9 @@ from stream_jobs.shared_status.sharing import share_status
 
 __all__ = ["add_console_command"]
 
-_STORED_ROLES = {"viewer": "look", "editor": "change"}
+_STORED_ROLES: dict[str, Role] = {"viewer": "look", "editor": "change"}
 """The roles on the command line, and their names in the users file. `--role` also accepts the stored names."""
-_ROLE_NAMES = {stored: name for name, stored in _STORED_ROLES.items()}
+_ROLE_NAMES: dict[str, str] = {stored: name for name, stored in _STORED_ROLES.items()}
 _EXAMPLES = """\
 examples:
   edgewater console
@@ -204,9 +205,7 @@ def _manage_user(arguments: argparse.Namespace) -> int:
     make_folder(arguments.dir)
     ignore_data_in_git(arguments.dir)
     is_first_user = not has_users(arguments.dir)
-    user = set_password(
-        arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role, ""), arguments.devices
-    )
+    user = set_password(arguments.dir, name, _read_password(name), _STORED_ROLES.get(arguments.role), arguments.devices)
     print(f"{_describe_user(name, user)}, and can sign in with the new password")
     if is_first_user:
         print("programs on this machine must now sign in too, such as a heartbeat script, Prometheus or Grafana")

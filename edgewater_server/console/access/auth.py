@@ -29,7 +29,7 @@ import secrets
 import time
 import zlib
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import quote
 
 import msgspec
@@ -40,7 +40,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater_server.ca.rate_limit import FailureRateLimiter
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 from edgewater_server.console.json_response import send_json
-from edgewater_server.console_users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, verify_password
+from edgewater_server.console_users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, Role, verify_password
 
 from .audit import AuditLog
 from .proxy import ProxyConfig, looks_forwarded
@@ -53,7 +53,12 @@ FAILURES_MAX = 10
 WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5
 BODY_BYTES_MAX = 4096
-_REQUIRED_ROLES = {Audience.PUBLIC: "", Audience.LIMITED: "look", Audience.VIEWER: "look", Audience.EDITOR: "change"}
+_REQUIRED_ROLES: dict[Audience, Role | Literal[""]] = {
+    Audience.PUBLIC: "",
+    Audience.LIMITED: "look",
+    Audience.VIEWER: "look",
+    Audience.EDITOR: "change",
+}
 _ANYBODY = ConsoleUser("change", "")
 """The user of a console that needs no sign-in."""
 _LIMITED = "this account can only view and download the data of its own devices in the console"
@@ -63,7 +68,7 @@ _FORWARDED_WITHOUT_USERS = (
 )
 
 
-def get_required_role(method: str, path: str) -> str:
+def get_required_role(method: str, path: str) -> Role | Literal[""]:
     """Return the role that a request needs: "look", "change", or "" for a public path."""
     return _REQUIRED_ROLES[get_audience(method, path)]
 

@@ -45,7 +45,7 @@ def main(folder: Path) -> None:
     shutil.copy(ROOT / "examples" / "boiler.py", folder)
     server, device = folder / "edgewater-data", folder / "device"
     server.mkdir()
-    set_password(server, "anna", secrets.token_hex(10), "")
+    set_password(server, "anna", secrets.token_hex(10))
 
     with Product(folder, "up", edgewater("up", "--host", "0.0.0.0")) as up:
         join = until(lambda: re.search(r"--join (\S+)", up.tail()), 4 * DEADLINE_S, what="the banner")[1]
