@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.durations import collect_duration_warnings, parse_duration_seconds, warn_of_duration
@@ -25,6 +25,7 @@ __all__ = [
     "ControlValue",
     "DeviceDetails",
     "Receiver",
+    "ReceiverKind",
     "ResultExport",
     "RuleKind",
     "fill_template",
@@ -207,6 +208,13 @@ class AlarmRule:
         )
 
 
+if TYPE_CHECKING:
+    ReceiverKind = Literal["mail", "chat", "http", "mqtt", "kafka", "file", "python"]
+else:
+    # msgspec would enforce a Literal, and one kind of a later release would make all stored receivers unreadable.
+    ReceiverKind = str
+
+
 @dataclass(frozen=True, slots=True)
 class Receiver:
     """A `[to.NAME]` section: a destination for notifications.
@@ -216,7 +224,7 @@ class Receiver:
     """
 
     name: str
-    kind: str
+    kind: ReceiverKind
     places: tuple[str, ...]
     per_hour: int = 0
     secret: str = ""

@@ -24,14 +24,14 @@ from edgewater_server.alarms.receivers.addresses import parse_mail_server, parse
 from lake.devices.selector import SELECTOR_KEYS, Selector, read_selector
 from stream_jobs.jobs.loader import load_module
 
-from .config_types import FIELD, Receiver, parse_seconds
+from .config_types import FIELD, Receiver, ReceiverKind, parse_seconds
 from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OPTIONS, RESULT_KEYS
 from .schedules import WeeklySchedule
 
 __all__ = ["ReceiverParser", "list_kinds"]
 
 _TLS_KEYS = ("ca_file", "identity")
-_KEYS_BY_KIND = {
+_KEYS_BY_KIND: dict[ReceiverKind, tuple[str, ...]] = {
     "mail": ("quiet",),
     "chat": ("quiet",),
     "http": ("json", "headers", *_TLS_KEYS),

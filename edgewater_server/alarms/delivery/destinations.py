@@ -26,7 +26,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.zone_rules import load_zone
-from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.definition.config_types import Receiver, ReceiverKind
 from edgewater_server.alarms.definition.schedules import WeeklySchedule
 
 __all__ = [
@@ -69,7 +69,7 @@ def split_receiver(receiver: Receiver) -> list[tuple[str, Receiver]]:
     ]
 
 
-def _make_label(kind: str, place: str) -> str:
+def _make_label(kind: ReceiverKind, place: str) -> str:
     if kind not in ("http", "chat") or place.startswith(SECRET_PREFIXES):
         return place
     if (url := _URL.fullmatch(place)) is None:

@@ -1,0 +1,14 @@
+"""What a later release has stored stays readable, although the types list only today's values."""
+
+from __future__ import annotations
+
+from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.delivery.destinations import Destination, DestinationBook
+
+
+def test_receiver_of_an_unknown_kind_does_not_hide_the_other_destinations(tmp_path):
+    file = tmp_path / "destinations.json"
+    log = Receiver("log", "file", ("alarms.jsonl",))
+    DestinationBook(file).set_receivers({"log": log, "phone": Receiver("phone", "sms", ("112",))})
+
+    assert DestinationBook(file)[Destination("log", "alarms.jsonl")] == log
