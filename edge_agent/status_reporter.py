@@ -16,6 +16,7 @@ from edge_agent.systemd_notify import SystemdNotifier
 from edge_agent.uplink.sender import Sender
 from edgewater.protocol.health_reports import join_problems
 from edgewater.status.agent import AgentStatus
+from edgewater.status.base import ServiceState
 from edgewater.status.health import process_health
 from edgewater.status.notices import make_load_notice
 from edgewater.status.status_file import StatusFile
@@ -66,7 +67,7 @@ class StatusReporter:
         self._stuck_functions: set[str] = set()
         self._sender_iterations = 0
 
-    def write(self, state: str) -> None:
+    def write(self, state: ServiceState) -> None:
         """Write the status file, and pass the current problems on to the next health report."""
         sources: list[ProblemSource | None] = [
             self._deployments,
@@ -83,7 +84,7 @@ class StatusReporter:
         self._sender.health_reporter.load_warning = next(iter(self._list_load_warnings()), "")
         self._file.write(self._build_status(state))
 
-    def get_fields(self, state: str) -> dict[str, Any]:
+    def get_fields(self, state: ServiceState) -> dict[str, Any]:
         """Return the JSON object of the status file, without writing it."""
         return self._file.stamp(self._build_status(state)).to_document()
 
@@ -131,7 +132,7 @@ class StatusReporter:
         }
         return sorted(by_file.values())
 
-    def _build_status(self, state: str) -> AgentStatus:
+    def _build_status(self, state: ServiceState) -> AgentStatus:
         spool = self._sender.spool
         counts = spool.counts
         sender = self._sender.status

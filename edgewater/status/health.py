@@ -13,13 +13,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from edgewater.status.base import Status
+    from edgewater.status.base import ServiceState, Status
 
 __all__ = ["STALE_S", "ProcessHealth", "find_peer_problem", "find_status_problem", "process_health"]
 
 STALE_S = 30.0
 """A service is not ready if its status is older than this."""
-_NOT_READY_STATES = ("starting", "stopping", "draining", "stopped")
+_NOT_READY_STATES: tuple[ServiceState, ...] = ("starting", "stopping", "draining", "stopped")
 
 
 def find_status_problem(status: Status) -> str:

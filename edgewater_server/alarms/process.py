@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RetryError
+from edgewater.status.base import ServiceState
 from edgewater.status.health import process_health
 from edgewater.status.notices import Notice
 from edgewater.status.services import AlarmsStatus
@@ -336,10 +337,10 @@ class _AlarmProcess:
 
     def _write_ready_status(self) -> None:
         # A failing receiver or rule does not keep the service from evaluating the others.
-        state = "waiting" if self._fields["waiting_for"] else "running"
+        state: ServiceState = "waiting" if self._fields["waiting_for"] else "running"
         self._write_status(AlarmsStatus(**self._fields, ready=True, state=state))
 
-    def _write_standby_status(self, state: str) -> None:
+    def _write_standby_status(self, state: ServiceState) -> None:
         status = AlarmsStatus(
             state=state,
             ready=state == "standby",

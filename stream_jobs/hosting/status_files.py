@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from edgewater.status.base import Status
+from edgewater.status.base import ServiceState, Status
 from edgewater.status.decoding import load_status
 from edgewater.status.jobs import (
     STOPPED_JOB,
@@ -131,6 +131,7 @@ def merge_fields(*parts: Mapping[str, Any]) -> dict[str, Any]:
     waiting_for = next((part["waiting_for"] for part in parts if part.get("waiting_for")), "")
     is_stopped = any(part.get("state") == "stopped" for part in parts)
 
+    state: ServiceState
     if is_stopped:
         state = "stopped"
     elif waiting_for:

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from edgewater.errors import FencedError
+from edgewater.status.base import ServiceState
 from edgewater.status.status_file import StatusPace
 from edgewater.system.clock import Clock, SystemClock
 from stream_jobs.jobs.outages import allow_waiting, describe_waiting_steps
@@ -276,13 +277,13 @@ class WorkerService:
             self._alerts.get_status_fields(),
         )
 
-    def write_status(self, state: str = "") -> None:
+    def write_status(self, state: ServiceState | None = None) -> None:
         """Report the status. Nothing is reported before the first assignment, because a status signals readiness."""
         if not self._assignment.assigned_once:
             return
         self._report(self._build_status(state))
 
-    def _build_status(self, state: str) -> dict[str, Any]:
+    def _build_status(self, state: ServiceState | None) -> dict[str, Any]:
         assignment = self._assignment
         now_s = self._clock.monotonic_s()
         ends = {number: self._source.end_offset(number) for number in assignment.written_offsets}

@@ -26,6 +26,11 @@ def test_kind_of_a_later_release_is_read_with_the_common_fields() -> None:
     assert status == Status(pid=7, waiting_for="a token")
 
 
+def test_state_of_a_later_release_is_kept() -> None:
+    status = parse_status("bridge", {"kind": "bridge", "state": "paused"})
+    assert (status.state, status.unreadable) == ("paused", None)
+
+
 def test_invalid_values_are_reported_and_the_rest_is_kept() -> None:
     devices = [{"device": "a", "seen_at": float("nan"), "rows": 1}, 7, {"device": "b"}]
 
