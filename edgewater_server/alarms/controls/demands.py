@@ -78,14 +78,14 @@ class DemandFinder:
             for name, value in rule.forces:
                 if target := self._controls[name].find_target(rule, device, details):
                     is_stale = not self._is_fresh(rule, device, self._controls[name].expires_s, tracker)
-                    demands[name, target].forces.append(Demand(value, rule.name, device, is_stale=is_stale))
+                    demands[TargetKey(name, target)].forces.append(Demand(value, rule.name, device, is_stale=is_stale))
             for name, value in rule.sets:
                 if target := self._controls[name].find_target(rule, device, details):
                     demand, expires_s = Demand(value, rule.name, device), self._controls[name].expires_s
                     if self._is_fresh(rule, device, expires_s, tracker):
-                        demands[name, target].sets.append(demand)
+                        demands[TargetKey(name, target)].sets.append(demand)
                     else:
-                        demands[name, target].lapsed.append(self._add_lapse_cause(demand, rule, expires_s))
+                        demands[TargetKey(name, target)].lapsed.append(self._add_lapse_cause(demand, rule, expires_s))
         return dict(demands)
 
     def _is_fresh(self, rule: AlarmRule, device: str, expires_s: float, tracker: AlarmTracker) -> bool:

@@ -238,7 +238,9 @@ class ControlLoop:
         targets = self._targets.active
         since = {key: self._find_report_start(target) for key, target in targets.items() if target.control.confirm}
         reports = self._reports.read(snapshot, self._controls, since)
-        availability = self._reports.read_availability({key[1] for key, item in targets.items() if item.control.mqtt})
+        availability = self._reports.read_availability(
+            {key.device for key, item in targets.items() if item.control.mqtt}
+        )
         clock_offsets = self._reports.find_clock_offsets()
         for key, target in targets.items():
             presence = self._to_presence(availability.get(target.record.device) if target.control.mqtt else None)
@@ -304,7 +306,7 @@ class ControlLoop:
                 self._verdicts.append(refuse_request(request, read_utc(self._clock)))
                 continue
 
-            key = request.control, request.device
+            key = TargetKey(request.control, request.device)
             target = self._targets.active.get(key)
             self._verdicts.append(judge_request(request, target, now, now_s, is_void=key in paused, waited_s=waited_s))
 

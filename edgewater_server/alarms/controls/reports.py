@@ -32,8 +32,9 @@ from lake.uncommitted.uncommitted_rows import find_appended_rows
 
 from .live_devices import Availability, LiveDevices
 from .slow_clocks import LAG_MIN_US, ReadingLag
+from .wanted import TargetKey
 
-__all__ = ["Availability", "Report", "ReportReader", "Target", "confirms", "convert_reading"]
+__all__ = ["Availability", "Report", "ReportReader", "confirms", "convert_reading"]
 
 _LATE_US = 60_000_000
 _CLOCK_BEHIND_US = 1_000_000
@@ -44,8 +45,6 @@ _CLOCK_SET_US = 86_400_000_000
 _ROUNDING_STEPS = (1.0, 0.5, 0.1, 0.01)
 _STEPS_IN_RANGE_MIN = 20
 
-Target = tuple[str, str]
-"""The name of a control, and a device."""
 _Series = tuple[str, str]
 """A device, and the name of a reading."""
 
@@ -95,7 +94,7 @@ class ReportReader:
         self._lags: dict[_Series, ReadingLag] = {}
         self._latest_values: dict[_Series, float | str] = {}
         """The value that has arrived last in each series, whether it counts or not."""
-        self._clock_offsets_s: dict[Target, float] = {}
+        self._clock_offsets_s: dict[TargetKey, float] = {}
 
     def has_changed(self, snapshot: InternalSnapshot) -> bool:
         """Return True if the lake may have reports that `read()` has not seen."""
@@ -106,26 +105,26 @@ class ReportReader:
         )
 
     def read(
-        self, snapshot: InternalSnapshot, controls: Mapping[str, Control], since: Mapping[Target, datetime]
-    ) -> dict[Target, Report]:
+        self, snapshot: InternalSnapshot, controls: Mapping[str, Control], since: Mapping[TargetKey, datetime]
+    ) -> dict[TargetKey, Report]:
         """Return the newest report of each target in `since` that has one from after that wall time.
 
         This is cheap enough for each pass. Targets without `confirm` are ignored.
         """
-        watched = {target: controls[target[0]] for target in since if controls[target[0]].confirm}
+        watched = {target: controls[target.control] for target in since if controls[target.control].confirm}
         since_us: dict[_Series, int] = {}
         for target, control in watched.items():
-            series = target[1], control.confirm
+            series = target.device, control.confirm
             start_us = datetime_to_us(since[target])
             since_us[series] = min(start_us, since_us.get(series, start_us))
-        self._over_mqtt = {(device, control.confirm) for (_, device), control in watched.items() if control.mqtt}
+        self._over_mqtt = {(target.device, control.confirm) for target, control in watched.items() if control.mqtt}
         self._live_devices.forget()
         self._follow(snapshot, since_us)
 
         reports = {}
         self._clock_offsets_s = {}
         for target, control in watched.items():
-            series = target[1], control.confirm
+            series = target.device, control.confirm
             reading = self._accepted.get(series)
             start_us = datetime_to_us(since[target])
             if reading and reading.received_us > start_us and reading.measured_us >= start_us - _CLOCK_BEHIND_US:
@@ -160,7 +159,7 @@ class ReportReader:
         report = reading and self._make_report(control, series, reading)
         return report if report and report.is_live else None
 
-    def find_clock_offsets(self) -> dict[Target, float]:
+    def find_clock_offsets(self) -> dict[TargetKey, float]:
         """Return the targets whose newest reading `read()` has ignored for its time, with the seconds of its lag."""
         return self._clock_offsets_s
 

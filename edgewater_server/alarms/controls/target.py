@@ -106,7 +106,7 @@ class Target:
 
     @property
     def key(self) -> TargetKey:
-        return self.record.control, self.record.device
+        return TargetKey(self.record.control, self.record.device)
 
     @property
     def hand_lapses(self) -> bool:

@@ -61,7 +61,7 @@ class TargetSet:
     def load(self, snapshot: InternalSnapshot) -> list[TargetRecord]:
         """Return the stored records, which replace those in memory. Call `set_controls()` next."""
         self._published, records = load_controls(snapshot)
-        self._records = {(record.control, record.device): record for record in records}
+        self._records = {_get_key(record): record for record in records}
         self._stored = {key: copy.copy(record) for key, record in self._records.items()}
         for key, target in list(self.active.items()):
             stored = self._records.get(key)
@@ -116,12 +116,12 @@ class TargetSet:
         self._devices |= new_devices
         records = self._group_records()
         for device in sorted(new_devices):
-            names = [name for name in self._list_patterns(device) if (name, device) not in self.active]
+            names = [name for name in self._list_patterns(device) if TargetKey(name, device) not in self.active]
             if not names or is_retired(self._details(device)):
                 continue
 
             # The device's other controls take part, so that their records are not given away.
-            taken = [record.control for record in records[device] if (record.control, device) in self.active]
+            taken = [record.control for record in records[device] if TargetKey(record.control, device) in self.active]
             matches = match_records({name: self._actuators[name] for name in (*taken, *names)}, records[device])
             removed = [record for record in records[device] if record.state == State.REMOVED]
             self._apply_matches(device, {name: matches[name] for name in names}, removed, {})
@@ -169,11 +169,12 @@ class TargetSet:
                 self._set_aside(record, next_revision)
 
         for name, match in matches.items():
-            target = self._continue_target((name, device), match.record, previous, next_revision)
+            key = TargetKey(name, device)
+            target = self._continue_target(key, match.record, previous, next_revision)
             if match.rivals and not is_held_back(target.record):
                 target.pause(AMBIGUOUS)
-            self._records[name, device] = target.record
-            self.active[name, device] = target
+            self._records[key] = target.record
+            self.active[key] = target
             self._counts[name] += 1
 
         for name, match in matches.items():
@@ -182,7 +183,7 @@ class TargetSet:
     def _drop_rivals(self, actuator: Actuator, rivals: Iterable[TargetRecord]) -> None:
         """Forget the removed records of an actuator that is paused for them, or they would cause another pause."""
         for rival in rivals:
-            is_kept = rival.state == State.REMOVED and self._records[rival.control, rival.device] is rival
+            is_kept = rival.state == State.REMOVED and self._records[_get_key(rival)] is rival
             if is_kept and get_actuator(rival) == actuator:
                 self._vacate(rival)
 
@@ -195,7 +196,7 @@ class TargetSet:
         if record is None:
             target = Target(control, TargetRecord(control=name, device=device, revision=next_revision))
         elif record.state != State.REMOVED and record.address == actuator.address:
-            target = previous.get((record.control, device)) or Target(control, record)
+            target = previous.get(TargetKey(record.control, device)) or Target(control, record)
         else:
             is_whole = self._is_current(record) and get_actuator(record) == actuator and not record.pause
             target = Target(control, copy.copy(record) if is_whole else _reduce(record, self._edited_s))
@@ -229,12 +230,12 @@ class TargetSet:
         removed = _reduce(record, self._edited_s)
         if not (removed.pause or is_retired(self._details(record.device))):
             removed = replace(record, state=State.REMOVED, revision=removed.revision, removed_s=self._edited_s)
-        self._records[record.control, record.device] = removed
-        self._on_release((record.control, record.device), warning)
+        self._records[_get_key(record)] = removed
+        self._on_release(_get_key(record), warning)
 
     def _vacate(self, record: TargetRecord) -> None:
         """Leave nothing under the name of a record whose state goes on elsewhere."""
-        name, device = key = record.control, record.device
+        name, device = key = _get_key(record)
         self._records[key] = TargetRecord(
             control=name, device=device, revision=record.revision + 1, state=State.REMOVED, address=_NO_ACTUATOR
         )
@@ -244,11 +245,11 @@ class TargetSet:
         """Keep the Off or the pause of an actuator whose name now belongs to another one."""
         kept = replace(_reduce(record, self._edited_s), control=f"~{record.address}{record.message}", revision=revision)
         if record.message and is_held_back(kept):
-            self._records[kept.control, kept.device] = kept
+            self._records[_get_key(kept)] = kept
 
     def forget_device(self, device: str) -> None:
         """Drop the records of a device that was erased, so that they are not written again."""
-        for key in [key for key in self._records if key[1] == device]:
+        for key in [key for key in self._records if key.device == device]:
             del self._records[key]
             self._stored.pop(key, None)
             self.active.pop(key, None)
@@ -290,6 +291,10 @@ def _reduce(record: TargetRecord, now_s: float) -> TargetRecord:
     if record.hand == OFF and not kept.pause:
         kept.hand, kept.user = OFF, record.user
     return kept
+
+
+def _get_key(record: TargetRecord) -> TargetKey:
+    return TargetKey(record.control, record.device)
 
 
 def _apply_declaration(target: Target, control: Control, actuator: Actuator, now_s: float) -> None:

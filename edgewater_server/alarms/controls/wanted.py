@@ -9,8 +9,12 @@ from .tables import Source, TargetRecord, Value
 
 __all__ = ["Demand", "Demands", "TargetKey", "Wanted", "find_wanted"]
 
-TargetKey = tuple[str, str]
-"""The name of a control, and a device."""
+
+class TargetKey(NamedTuple):
+    """The names of a control and of a device that has it."""
+
+    control: str
+    device: str
 
 
 class Demand(NamedTuple):

@@ -11,6 +11,7 @@ import pytest
 
 from edgewater.status.ingest import DevicesStatus, MappingStatus
 from edgewater.status.status_file import StatusFile
+from edgewater_server.alarms.controls.wanted import TargetKey
 from edgewater_server.status.remote_devices import RemoteDevices
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.message_handler import MappingMessageHandler
@@ -22,7 +23,7 @@ from tests.support.data.mapped_rows import make_decoder
 TASMOTA = 'preset = "tasmota"\ntopic = ["tele/#", "stat/#"]'
 WILL = "tele/plug-1/LWT"
 POWER = "stat/plug-1/POWER"
-TARGET = "plug", "plug-1"
+TARGET = TargetKey("plug", "plug-1")
 
 
 class MappedSite(Site):

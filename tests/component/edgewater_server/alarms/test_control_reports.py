@@ -14,6 +14,7 @@ from edgewater.status.ingest import DevicesStatus, MappingStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.controls import reports
 from edgewater_server.alarms.controls.reports import ReportReader, confirms, convert_reading
+from edgewater_server.alarms.controls.wanted import TargetKey
 from edgewater_server.alarms.definition.controls import Control
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
@@ -50,7 +51,7 @@ class Site:
         assert self.lake.expose_uncommitted({"readings": pa.Table.from_pylist(self._rows, READINGS)}, [link])
 
     def read(self, since_s: float = 0) -> str | float | None:
-        since = {("plug", "plug-1"): self.start + timedelta(seconds=since_s)}
+        since = {TargetKey("plug", "plug-1"): self.start + timedelta(seconds=since_s)}
         report = self.reader.read(self.lake.snapshot(), {"plug": PLUG}, since).get(("plug", "plug-1"))
         return report and report.value
 
