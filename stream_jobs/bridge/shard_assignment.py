@@ -20,7 +20,7 @@ from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_SHARDS
 from edgewater.status.notices import Notice
 from stream_jobs.cluster.hosts import qualify_name
-from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupMembership, MemberSettings
+from stream_jobs.kafka_client import BRIDGE_GROUP, Assignor, GroupAssignment, GroupMembership, MemberSettings
 from stream_jobs.shard_sets import GROUPED, decode_assignment, format_shard_ranges, parse_shards
 
 from .assignors import Announcement, AssignmentDetails, assign_shards, assign_whole_partitions, decode_details
@@ -79,7 +79,7 @@ class ShardAssignment:
             self._member = _create_group_member(settings, self._announce, changed, self._needs_rejoin)
         self._fixed = frozenset() if self._member is not None else parse_shards(settings.shards)
         self._assigned = self._started = False
-        self._latest: tuple[int, bytes] | None = None
+        self._latest: GroupAssignment | None = None
         self._details: AssignmentDetails | None = None
 
     @property
@@ -127,9 +127,8 @@ class ShardAssignment:
             if latest is None or latest == self._latest:
                 return frozenset(), frozenset()
             self._latest = latest
-            _, assignment = latest
-            self._details = decode_details(assignment)
-            shards = decode_assignment(assignment)
+            self._details = decode_details(latest.data)
+            shards = decode_assignment(latest.data)
 
         gained, lost = shards - self.shards, self.shards - shards
         self.shards = shards
@@ -139,7 +138,7 @@ class ShardAssignment:
     def status_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {"shards": len(self.shards), "shard_ranges": format_shard_ranges(self.shards)}
         if self._member is not None:
-            generation, _ = self._latest or (-1, b"")
+            generation = -1 if self._latest is None else self._latest.generation
             fields |= {"group": self._member.state, "generation": generation, "notices": self._list_notices()}
         return fields
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from .acls import ALARMS_GROUP, BRIDGE_GROUP, WORKER_GROUP, get_consumer_group
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError
-from .membership import Assignor, GroupMembership, MemberSettings
+from .membership import Assignor, GroupAssignment, GroupMembership, MemberSettings
 from .producer import AppendCallback, KeyedValue, LogProducer, Producer, RunCallback
 from .topic_reader import OFFSET_METADATA_BYTES_MAX, SourceOffset, TopicReader, TopicRecord
 
@@ -27,6 +27,7 @@ __all__ = [
     "WORKER_GROUP",
     "AppendCallback",
     "Assignor",
+    "GroupAssignment",
     "GroupMembership",
     "KeyedValue",
     "LogChangedError",

@@ -24,7 +24,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from edgewater.errors import RetryError, StopError
 from edgewater.system.backoff import Backoff
@@ -51,6 +51,7 @@ __all__ = [
     "HEARTBEATS_PER_SESSION",
     "AssignFunction",
     "Assignor",
+    "GroupAssignment",
     "GroupMembership",
     "MemberSettings",
 ]
@@ -70,6 +71,13 @@ HEARTBEATS_PER_SESSION = 4
 
 AssignFunction = Callable[[Mapping[str, bytes]], Mapping[str, bytes]]
 """Maps each member's name and metadata to its assignment. It must give the same result on every member."""
+
+
+class GroupAssignment(NamedTuple):
+    """What the leader has assigned to a member, and in which generation of the group."""
+
+    generation: int
+    data: bytes
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,17 +163,17 @@ class GroupMembership:
         self._changed = changed
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="membership", daemon=True)
-        self._latest: tuple[int, bytes] | None = None
+        self._latest: GroupAssignment | None = None
         self.state = "joining"
         """One of `joining`, `joined`, `lost` (the last assignment still applies), `fenced` or `left`."""
         self.failure: StopError | None = None
-        self.outdated: tuple[int, bytes] | None = None
+        self.outdated: GroupAssignment | None = None
         """Set this to a value of `latest` to ask for a rebalance, which the member does until it gets another."""
         self._rejoin_at_s = 0.0
 
     @property
-    def latest(self) -> tuple[int, bytes] | None:
-        """The last (generation, assignment), or None before the first."""
+    def latest(self) -> GroupAssignment | None:
+        """The last assignment, or None before the first."""
         return self._latest
 
     def start(self) -> None:
@@ -179,7 +187,7 @@ class GroupMembership:
             self._thread.join(CLOSE_TIMEOUT_S)
 
     def _on_assigned(self, generation: int, assignment: bytes) -> None:
-        self._latest = (generation, assignment)
+        self._latest = GroupAssignment(generation, assignment)
         self.state = "joined"
         self._changed()
 

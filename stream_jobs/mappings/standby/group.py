@@ -21,7 +21,7 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.topics import LOG_SHARDS
 from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.failover import LinkWatchdog
-from stream_jobs.kafka_client import Assignor, GroupMembership, MemberSettings
+from stream_jobs.kafka_client import Assignor, GroupAssignment, GroupMembership, MemberSettings
 from stream_jobs.kafka_client.acls import MAPPINGS_GROUP
 from stream_jobs.kafka_client.group_lease import GroupLease
 from stream_jobs.mappings.settings import MappingSettings
@@ -155,7 +155,7 @@ class MappingGroup:
             self._latest = generation, msgspec.json.decode(assignment, type=prepare_type(Election))
         except DECODE_ERRORS as error:
             _log.warning("the assignment of group %s cannot be read (%s); asking for another", MAPPINGS_GROUP, error)
-            self._membership.outdated = generation, assignment
+            self._membership.outdated = GroupAssignment(generation, assignment)
         else:
             self._lease.note_assignment(assignment)
 

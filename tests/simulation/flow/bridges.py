@@ -14,6 +14,7 @@ from edgewater.protocol.topics import split_device_topic
 from stream_jobs.bridge.assignors import assign_shards, assign_whole_partitions
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment
+from stream_jobs.kafka_client import GroupAssignment
 from stream_jobs.shard_sets import GROUPED
 from tests.support.fakes.offline_bridge import OfflineBridge
 
@@ -36,9 +37,9 @@ class _Member:
         self.name = settings.name
         self.weight = settings.weight
         self.announce = announce
-        self.outdated: tuple[int, bytes] | None = None
-        self.latest: tuple[int, bytes] | None = None
-        self.coming: tuple[int, bytes] | None = None
+        self.outdated: GroupAssignment | None = None
+        self.latest: GroupAssignment | None = None
+        self.coming: GroupAssignment | None = None
 
     def start(self) -> None:
         """Join."""
@@ -74,7 +75,7 @@ class Group:
         else:
             shares = assign_whole_partitions({name: member.announce() for name, member in self.members.items()})
         for name, share in shares.items():
-            self.members[name].coming = self.generation, share
+            self.members[name].coming = GroupAssignment(self.generation, share)
 
     def left(self, name: str) -> None:
         """The session of a member is over."""

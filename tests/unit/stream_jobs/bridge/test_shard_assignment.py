@@ -14,6 +14,7 @@ from stream_jobs.bridge.assignors import assign_shards, assign_whole_partitions
 from stream_jobs.bridge.hello_requests import REQUESTS_PER_TICK, HelloRequests
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment
+from stream_jobs.kafka_client import GroupAssignment
 from stream_jobs.shard_sets import decode_assignment, encode_assignment, format_shard_ranges, parse_shards
 
 ALL = frozenset(range(limits.SHARDS))
@@ -108,13 +109,13 @@ def test_polling_reports_gained_and_lost_shards_of_the_latest_assignment() -> No
     serving, member = grouped()
     assert serving.poll_changes() == (frozenset(), frozenset())
     assert not serving.is_assigned
-    member.latest = (1, encode_assignment(frozenset({1, 2})))
+    member.latest = GroupAssignment(1, encode_assignment(frozenset({1, 2})))
     assert serving.poll_changes() == ({1, 2}, frozenset())
-    member.latest, member.state = (2, encode_assignment(frozenset({2, 3}))), "lost"
+    member.latest, member.state = GroupAssignment(2, encode_assignment(frozenset({2, 3}))), "lost"
     assert serving.poll_changes() == ({3}, {1})
     fields = {"shards": 2, "shard_ranges": "2-3", "group": "lost", "generation": 2, "notices": ANY}
     assert serving.status_fields() == fields
-    member.latest = (3, encode_assignment(frozenset()))
+    member.latest = GroupAssignment(3, encode_assignment(frozenset()))
     assert serving.poll_changes() == (frozenset(), {2, 3})
     assert serving.is_assigned, "a bridge may serve none"
 
@@ -124,7 +125,7 @@ def test_bridge_asks_for_a_rebalance_once_its_shards_are_in_the_partitions_of_a_
     old = first_table(2)
     new = spread_to_new_partitions(old, 4, 2)
     serving.follow_table(old, is_moving=False)
-    member.latest = (1, assign_whole_partitions({"bridge": serving._announce()})["bridge"])
+    member.latest = GroupAssignment(1, assign_whole_partitions({"bridge": serving._announce()})["bridge"])
     serving.poll_changes()
     serving.follow_table(old, is_moving=False)
     serving.follow_table(new, is_moving=True)
