@@ -28,6 +28,7 @@ from .protocol import (
     decode_rows,
     encode_rows,
 )
+from .results import Range
 from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable
 from .step_input import StepInput
@@ -58,7 +59,7 @@ class Part:
     rows: int = 0
     results: dict[str, list[pa.Table]] = field(default_factory=dict)
     failures: list[Failure] = field(default_factory=list)
-    replaced: list[tuple[str, int, int]] = field(default_factory=list)
+    replaced: list[Range] = field(default_factory=list)
     warning: str = ""
     seconds: float = 0.0
     """The time that the function took."""
@@ -311,16 +312,16 @@ def _check_not_live(key: str, history: History) -> None:
         raise RejectError(f"the state of key {key} was lost before it could be stored")
 
 
-def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> list[tuple[str, int, int]]:
+def _list_replaced(source: StepInput, work: _Work, horizon: int, end: int) -> list[Range]:
     """Return the ranges of the results that follow the key's current state."""
     run = work.run
     start = work.history.last + 1
-    ranges = [(run.key, max(start, horizon), end)]
+    ranges = [Range(run.key, max(start, horizon), end)]
     if source.step.idle_us and run.previous_us is not None and work.events:
         # The only result that can still be made before the horizon is that of the idle function.
         idle_us = run.previous_us + source.step.idle_us
         if start <= idle_us < horizon:
-            ranges.append((run.key, idle_us, idle_us + 1))
+            ranges.append(Range(run.key, idle_us, idle_us + 1))
     return ranges
 
 

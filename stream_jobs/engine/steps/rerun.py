@@ -380,13 +380,13 @@ class Rerun:
         for share in shares.values():
             for key, at in share.idle_results:
                 if at >= backlog.get(key, self._since):
-                    ranges.append((key, at, at + 1))
+                    ranges.append(Range(key, at, at + 1))
 
         failed_keys = StepLetters(source, self._job_id).list_keys(self._since)
         for key in {*failed_keys, *backlog, *list_result_keys(source, Span(self._since, AFTER_ALL))}:
             if (owner := by_slot.get(create_history(source.step, key).slot)) is not None:
                 start = owner.starts.get(key, owner.progress.horizon)
-                ranges.append((key, max(start, backlog.get(key, self._since)), AFTER_ALL))
+                ranges.append(Range(key, max(start, backlog.get(key, self._since)), AFTER_ALL))
         return ranges
 
     def _find_unseen_starts(self, source: StepInput) -> dict[str, int]:
@@ -405,7 +405,7 @@ class Rerun:
 
     def _compare_tables(self, source: StepInput) -> Iterator[tuple[str, Iterator[Difference]]]:
         ends = self._find_unseen_starts(source)
-        ranges = [(key, start, min(end, ends.get(key, end))) for key, start, end in self._list_ranges(source)]
+        ranges = [Range(key, start, min(end, ends.get(key, end))) for key, start, end in self._list_ranges(source)]
         for table in source.step.tables:
             yield table, self._build_rewrite(source, table, ranges).compare(ranges)
 

@@ -81,7 +81,7 @@ class TableRewrite:
             clipped = []
             for key, start, end in ranges:
                 if start < period.end and period.start < end:
-                    clipped.append((key, max(start, period.start), min(end, period.end)))
+                    clipped.append(Range(key, max(start, period.start), min(end, period.end)))
             yield compare_results(self.source, self.table, rows, clipped)
 
     def plan(self) -> Replacement:

@@ -36,12 +36,17 @@ __all__ = [
     "plan_results",
 ]
 
-Range = tuple[str, int, int]
-"""The results of a key from a row time up to, but not including, another."""
-
 _PREDICATE_KEYS_MAX = 1000
 _ROW_US = f"epoch_us({ROW_TS_COLUMN})"
 _SURPLUS = "edgewater surplus"
+
+
+class Range(NamedTuple):
+    """The results of a key from a row time up to, but not including, another."""
+
+    key: str
+    start_us: int
+    end_us: int
 
 
 class Difference(NamedTuple):
@@ -75,11 +80,11 @@ class ObsoleteResults:
         parts = []
         for key, start, end in ranges:
             deleted_start, deleted_end = self._bounds.get(key, (end, end))
-            parts += [(key, start, min(end, deleted_start)), (key, max(start, deleted_end), end)]
-        return [(key, start, end) for key, start, end in parts if start < end]
+            parts += [Range(key, start, min(end, deleted_start)), Range(key, max(start, deleted_end), end)]
+        return [part for part in parts if part.start_us < part.end_us]
 
     def plan_removal(self, source: StepInput, table: str) -> Removal | None:
-        ranges = [(key, start, end) for key, (start, end) in self._bounds.items()]
+        ranges = [Range(key, start, end) for key, (start, end) in self._bounds.items()]
         return _plan_removal(source, table, ranges) if ranges else None
 
 
@@ -209,8 +214,8 @@ def _to_table(ranges: Sequence[Range]) -> pa.Table:
 
 def _bound_times(ranges: Sequence[Range]) -> str:
     """Return a condition that is true for all results in `ranges`, and lets DuckDB skip files."""
-    first = min(start for _, start, _ in ranges)
-    last = max(end for _, _, end in ranges)
+    first = min(item.start_us for item in ranges)
+    last = max(item.end_us for item in ranges)
     return span_condition(Span(first, last), ROW_TS_COLUMN, None)
 
 
@@ -227,7 +232,7 @@ def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Rem
     where = f"{_ROW_US} >= list_extract(?, {position}) AND {_ROW_US} < list_extract(?, {position})"
 
     predicates = []
-    for group in _split(sorted(ranges, key=lambda item: item[1])):
+    for group in _split(sorted(ranges, key=lambda item: item.start_us)):
         keys, starts, ends = map(list, zip(*group, strict=True))
         condition = f"{_bound_times(group)} AND {where}"
         predicates.append(parse_predicate(table, condition, [starts, keys, ends, keys], columns))

@@ -129,8 +129,8 @@ class StepLetters:
         if not ranges or not self._has_files:
             return LetterEdit(letters, letters.num_rows)
 
-        first_us = min(start for _, start, _ in ranges)
-        last_us = max(end for _, _, end in ranges) - 1
+        first_us = min(item.start_us for item in ranges)
+        last_us = max(item.end_us for item in ranges) - 1
         stored = self._read(ranges, "SEMI", first_us, last_us)
         is_new = _find_unmatched(letters, stored)
         is_obsolete = _find_unmatched(stored, letters)
