@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from edgewater.protocol.streams import MINUTES, PARTIALS_SUFFIX, READINGS, READINGS_TEXT
 from lake.planner.repeatable_inputs import allow_second_reads
 from lake.query.engine import QueryLimits, QueryParameters
+from lake.query.query_sequence import PreparedQuery
 from lake.query.relations import Relation
 from lake.query.syntax.analysis import analyze_query
 from lake.query.syntax.syntax_tree import format_query, name_macro_inputs, walk_syntax_tree
@@ -38,7 +39,7 @@ _SHOW_TABLES = re.compile(r"\s*(show\s+(?:all\s+)?tables)[\s;]*", re.IGNORECASE)
 
 def prepare_query(
     snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits
-) -> tuple[list[Relation], str, QueryParameters | None, QueryLimits]:
+) -> PreparedQuery:
     """Return the arguments with which the engine runs a user's query."""
     relations = resolve_names(snapshot, sql, limits.timezone)
     if not analyze_query(sql).is_known and _LISTS_TABLES.search(sql):
@@ -64,7 +65,7 @@ def prepare_query(
         relations, sql = restrict_wide(snapshot, relations, sql, parameters, limits)
 
     relations, sql = allow_second_reads(relations, sql)
-    return relations, sql, parameters, limits
+    return PreparedQuery(relations, sql, parameters, limits)
 
 
 def start_time_limit(limits: QueryLimits) -> QueryLimits:

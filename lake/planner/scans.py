@@ -17,6 +17,7 @@ from lake.planner.expired_rows import explain_expired_time
 from lake.planner.expiry_notes import list_inputs
 from lake.planner.name_resolution import prepare_query, start_time_limit
 from lake.planner.scan_ranges import Filter, Select, split_into_ranges
+from lake.query.query_sequence import PreparedQuery
 from lake.query.timestamps import parse_timestamp
 from lake.snapshots.wide_view import WIDE
 from lake.tables.schema import arrow_schema
@@ -26,7 +27,7 @@ from lake.views.table_listing import is_view
 if TYPE_CHECKING:
     from lake.query.limits import QueryLimits
     from lake.query.relations import Relation
-    from lake.snapshots.internal_snapshot import InternalSnapshot, PreparedQuery
+    from lake.snapshots.internal_snapshot import InternalSnapshot
 
 __all__ = ["describe_table", "explain_expired_scan", "is_computed", "prepare_scan", "prepare_scan_ranges"]
 
@@ -66,7 +67,7 @@ def prepare_scan(
     select, relation = _plan_scan(snapshot, name, columns, device, start, end, limits)
     if relation is None:
         return prepare_query(snapshot, select.sql, select.parameters, limits)
-    return [relation], select.sql, select.parameters, limits
+    return PreparedQuery([relation], select.sql, select.parameters, limits)
 
 
 def prepare_scan_ranges(
@@ -84,7 +85,8 @@ def prepare_scan_ranges(
         return [prepare_query(snapshot, select.sql, select.parameters, limits)]
 
     limits = start_time_limit(limits)
-    return [([relation], part.sql, part.parameters, limits) for part in split_into_ranges(select, relation, limits)]
+    parts = split_into_ranges(select, relation, limits)
+    return [PreparedQuery([relation], part.sql, part.parameters, limits) for part in parts]
 
 
 def _plan_scan(

@@ -10,7 +10,8 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from lake.query.engine import QueryLimits, QueryParameters, Relation
-    from lake.snapshots.internal_snapshot import InternalSnapshot, MergedViews, PreparedQuery
+    from lake.query.query_sequence import PreparedQuery
+    from lake.snapshots.internal_snapshot import InternalSnapshot, MergedViews
 
 __all__ = ["SnapshotPlanner"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import repeat
-from typing import TypeAlias
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -26,7 +26,14 @@ from lake.query.engine import (
 
 __all__ = ["PreparedQuery", "run_sequence", "stream_sequence"]
 
-PreparedQuery: TypeAlias = tuple[list[Relation], str, QueryParameters | None, QueryLimits]
+
+class PreparedQuery(NamedTuple):
+    """The arguments with which the engine runs a query, in the order of `run_query()`."""
+
+    relations: list[Relation]
+    sql: str
+    parameters: QueryParameters | None
+    limits: QueryLimits
 
 
 def run_sequence(queries: Sequence[PreparedQuery], limits: QueryLimits) -> pa.Table:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Protocol, Self
 
 import pyarrow as pa
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from threading import Event
 
     from lake.query.engine import QueryLimits, QueryParameters, Relation, ResultStream
+    from lake.query.query_sequence import PreparedQuery
     from lake.query.result import Result
     from lake.snapshots.catalog import CatalogEntry
     from lake.snapshots.last_good_results import SnapshotRead
@@ -34,10 +35,7 @@ if TYPE_CHECKING:
     from lake.snapshots.saved_queries import SavedQuery
     from lake.uncommitted.uncommitted_rows import UncommittedBatch
 
-__all__ = ["InternalSnapshot", "MergedViews", "PreparedQuery", "QueryPlanner", "Table"]
-
-PreparedQuery: TypeAlias = "tuple[list[Relation], str, QueryParameters | None, QueryLimits]"
-"""The arguments with which the engine runs a query."""
+__all__ = ["InternalSnapshot", "MergedViews", "QueryPlanner", "Table"]
 
 
 class MergedViews(Protocol):

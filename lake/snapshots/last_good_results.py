@@ -92,7 +92,7 @@ class SnapshotRead(Generic[S]):
 
     def _list_recomputed(self, snapshot: S) -> set[str]:
         """Return the stored tables of this read whose pending results are computed in `snapshot`."""
-        views = {relation.name for relations, *_ in self._queries for relation in relations if relation.select}
+        views = {relation.name for query in self._queries for relation in query.relations if relation.select}
         if not views:
             return set()
         return {table.entry.name for table in snapshot.find_merged_tables(views) if table.recomputed}
