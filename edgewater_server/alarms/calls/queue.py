@@ -34,7 +34,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from .attempt import TIME_LEFT_S_MIN, CallAttempt, RunCheck, start_call_thread, start_check_thread
 from .failures import FAILURE_PERIOD, FAILURES, CallFailures
 from .freshness import refresh_measured_at
-from .held_ends import HeldEnds
+from .held_calls import HeldCalls
 from .records import (
     build_end,
     build_start,
@@ -128,7 +128,7 @@ class CallQueue:
         self._last_number = records[-1].call if records else 0
         self._changed.clear()
         self.failures = CallFailures()
-        self._held = HeldEnds(record for record in records if record.held)
+        self._held = HeldCalls(record for record in records if record.held)
         self._started_targets: set[CallTarget] = set()
         """The targets on which a start call may have run since the last successful end call."""
         self.restarts.load(starts)

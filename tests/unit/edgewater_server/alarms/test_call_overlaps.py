@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.alarms.calls import held_ends
+from edgewater_server.alarms.calls import held_calls
 from edgewater_server.alarms.calls.attempt import RunResult
 from edgewater_server.alarms.calls.table import build_call_rows, load_relevant_calls
 from edgewater_server.alarms.table import CALLS
@@ -176,7 +176,7 @@ def test_held_end_waits_while_the_last_alarm_has_ended_only_in_a_backlog(board: 
 
 
 def test_oldest_end_beyond_the_limit_is_reported(board: Board, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(held_ends, "HELD_MAX", 1)
+    monkeypatch.setattr(held_calls, "HELD_MAX", 1)
     overlap_pumps(board)
     board.start("valve")
     board.end("valve")

@@ -11,12 +11,12 @@ from collections.abc import Iterable
 
 from .table import CallRecord, CallTarget
 
-__all__ = ["HeldEnds"]
+__all__ = ["HeldCalls"]
 
 HELD_MAX = 1000
 
 
-class HeldEnds:
+class HeldCalls:
     """The held calls of each target. The caller stores the records that go in or come out."""
 
     def __init__(self, records: Iterable[CallRecord]) -> None:
