@@ -13,7 +13,8 @@ import json
 import os
 import secrets
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, fields
 from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
@@ -25,6 +26,7 @@ __all__ = [
     "DIRECTORY_DEFAULT",
     "RESTORING",
     "DirectoryLock",
+    "SavedPorts",
     "check_not_restoring",
     "check_port",
     "choose_port",
@@ -39,6 +41,26 @@ _PORT_MAX = 65_535
 _RANDOM_PORT_RANGE = range(20_000, 32_000)
 """Below the ephemeral range, where an outgoing connection could take a port before its server starts or restarts."""
 _MAX_ATTEMPTS = 50
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedPorts:
+    """The ports of earlier runs, under their names in `ports.json`. A service that has never run has None."""
+
+    mqtt: int | None = None
+    mqtts: int | None = None
+    log: int | None = None
+    http: int | None = None
+    """The port of the first HTTP function."""
+    console: int | None = None
+    gateway: int | None = None
+    ca: int | None = None
+    controller: int | None = None
+
+    @classmethod
+    def from_mapping(cls, ports: Mapping[str, int]) -> SavedPorts:
+        """Pick the known services from what `DirectoryLock.load_ports()` has returned."""
+        return cls(**{field.name: ports.get(field.name) for field in fields(cls)})
 
 
 class DirectoryLock:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import importlib.util
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import asdict
 
 from edgewater.settings.loading import load_settings
@@ -15,6 +15,7 @@ from edgewater.status.base import Status
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.controller.settings import PORT, ControllerSettings
 from edgewater_server.site.configuration import as_environment
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.stack import Stack, StackAddresses
@@ -30,7 +31,7 @@ def start_controller(
     addresses: StackAddresses,
     access: RemoteDeviceAccess,
     gateway: str,
-    saved_ports: Mapping[str, int],
+    saved_ports: SavedPorts,
     warn: Callable[[str], None],
 ) -> dict[str, int]:
     """Start the controller without waiting for it, and return its port to save. Do nothing if it is not installed."""
@@ -39,7 +40,7 @@ def start_controller(
     configuration = stack.configuration
     settings = load_settings(ControllerSettings, "controller", file=configuration.file)
     host = settings.host if configuration.is_set("controller", "host") else access.host
-    saved = saved_ports.get("controller")
+    saved = saved_ports.controller
     if configuration.is_set("controller", "port"):
         port = stack.ports.reserve_configured(host, settings.port)
     else:

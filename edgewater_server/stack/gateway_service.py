@@ -6,7 +6,6 @@ Ingestion does not depend on the gateway, so the other services keep running if 
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Mapping
 from dataclasses import asdict, replace
 
 from edgewater.settings.loading import load_settings
@@ -16,6 +15,7 @@ from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.gateway.settings import PORT, GatewaySettings
 from edgewater_server.site.configuration import as_environment
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.supervisor import Service
@@ -23,9 +23,7 @@ from edgewater_server.supervisor import Service
 __all__ = ["start_gateway"]
 
 
-def start_gateway(
-    stack: Stack, addresses: StackAddresses, saved_ports: Mapping[str, int], *, is_local: bool = False
-) -> str:
+def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: SavedPorts, *, is_local: bool = False) -> str:
     """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed.
 
     With `is_local`, it listens on loopback whatever the settings say, because their address is another host's.
@@ -40,7 +38,7 @@ def start_gateway(
     if configuration.is_set("gateway", "port"):
         port = stack.ports.reserve_configured(settings.host, settings.port)
     else:
-        port = stack.ports.reserve_first(settings.host, (saved_ports.get("gateway", PORT), PORT))
+        port = stack.ports.reserve_first(settings.host, (saved_ports.gateway or PORT, PORT))
     preferred = {"mqtt": ",".join([addresses.mqtt_url, *configuration.extra_brokers]), "lake": addresses.lake}
     values = asdict(settings) | {
         name: value for name, value in preferred.items() if not configuration.is_set("gateway", name)

@@ -14,7 +14,6 @@ This machine's addresses are checked for changes every ADDRESS_POLL_INTERVAL_S.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from pathlib import Path
 
 from edgewater.errors import StopError
@@ -31,6 +30,7 @@ from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.supervisor import Service
 
 from .stack import START_TIMEOUT_S, Stack
@@ -112,7 +112,7 @@ class RemoteDeviceAccess:
 
     # While it runs
 
-    def start_ca(self, stack: Stack, mqtt_port: int, saved_ports: Mapping[str, int]) -> dict[str, int]:
+    def start_ca(self, stack: Stack, mqtt_port: int, saved_ports: SavedPorts) -> dict[str, int]:
         """Start the CA's server, and return the ports to save for the next run."""
         port = self._choose_ca_port(stack, saved_ports)
         self._ports = {"mqtts": mqtt_port, "ca": port}
@@ -150,8 +150,8 @@ class RemoteDeviceAccess:
                 folders.issue(name, (), self._identities_dir / folder, "", int(time.time()))
         return self._servers[CONTROLLER_SERVICE]
 
-    def _choose_ca_port(self, stack: Stack, saved_ports: Mapping[str, int]) -> int:
-        port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.get("ca", 0)
+    def _choose_ca_port(self, stack: Stack, saved_ports: SavedPorts) -> int:
+        port = self._settings.port if self._configuration.is_set("ca", "port") else saved_ports.ca
         if port and (reason := stack.ports.reserve_or_explain(self.host, port)):
             raise StopError(
                 f"port {port}, where other machines get certificates, is unavailable: {reason}; stop the program that "

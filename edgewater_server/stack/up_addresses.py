@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.system.processes.container import is_container
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import check_port, choose_port
+from edgewater_server.site.data_directory import SavedPorts, check_port, choose_port
 
 from .port_reservations import PortReservations
 
@@ -54,13 +52,13 @@ class PortChooser:
         self.conflicts: dict[str, str] = {}
         """Maps "mqtt" or "http" to the reason why its default port is not used."""
 
-    def choose(self, protocol: str, host: str, requested: int | None, saved_ports: Mapping[str, int]) -> int:
+    def choose(self, protocol: str, host: str, requested: int | None, saved: int | None) -> int:
         """Return the port for "mqtt" or "http", or 0 for any free port."""
         default = _DEFAULT_PORTS[protocol]
         chosen = choose_port(
             protocol,
             wanted=requested,
-            kept=saved_ports.get(protocol),
+            kept=saved,
             usual=default,
             taken=lambda port: self._reservations.reserve_or_explain(host, port),
         )
@@ -69,18 +67,18 @@ class PortChooser:
         return chosen or 0
 
     def choose_tls(
-        self, host: str, settings: MqttSettings, requested: int | None, saved_ports: Mapping[str, int]
+        self, host: str, settings: MqttSettings, requested: int | None, saved_ports: SavedPorts
     ) -> tuple[int, int]:
         """Return the broker's TLS port for other machines (0 for any free port) and its port for local programs."""
         ports = self._reservations
         port = choose_port(
             "mqtt",
             wanted=requested,
-            kept=saved_ports.get("mqtts"),
+            kept=saved_ports.mqtts,
             usual=MQTTS_PORT,
             taken=lambda port: ports.reserve_or_explain(host, port),
         )
-        local_port = settings.local_port or saved_ports.get("mqtt", MQTT_PORT)
+        local_port = settings.local_port or saved_ports.mqtt or MQTT_PORT
         if local_port in (port, settings.plain_text_port) or not ports.reserve(_LOOPBACK, local_port):
             local_port = ports.reserve_random(_LOOPBACK)
         return port or 0, local_port

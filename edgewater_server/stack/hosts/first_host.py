@@ -6,13 +6,14 @@ It has the console and the agent and, if other machines can connect, the CA and 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack import console_service
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.controller_service import start_controller
@@ -67,7 +68,7 @@ class FirstHost:
         self._gateway = ""
         self._address_error = ""
 
-    def prepare(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
+    def prepare(self, saved_ports: SavedPorts) -> BrokerPorts:
         options = self._options
         stack = self._stack
         check_still_first(stack)
@@ -88,7 +89,7 @@ class FirstHost:
             )
             port, self._local_port = self._port_chooser.choose_tls(self.host, self._mqtt, requested, saved_ports)
         else:
-            port = self._port_chooser.choose("mqtt", self.host, requested, saved_ports)
+            port = self._port_chooser.choose("mqtt", self.host, requested, saved_ports.mqtt)
             if self._mqtt.identity:
                 self._local_port = stack.ports.reserve_configured("127.0.0.1", self._mqtt.local_port or 0)
         return BrokerPorts(port, self._local_port)
@@ -124,7 +125,7 @@ class FirstHost:
     def check_generation(self) -> None:
         check_generation(self._stack, self._output.log_event)
 
-    def start_console(self, saved_ports: Mapping[str, int]) -> None:
+    def start_console(self, saved_ports: SavedPorts) -> None:
         self._console_port = console_service.start_console(
             self._stack, saved_ports, self.host, self._output.print, checks_ports=not self._plan.tolerates_failures
         )
@@ -132,7 +133,7 @@ class FirstHost:
     def list_broker_options(self) -> Sequence[str]:
         return () if self._remote_access is None else self._remote_access.prepare_broker()
 
-    def start_servers(self, addresses: StackAddresses, saved_ports: Mapping[str, int]) -> dict[str, int]:
+    def start_servers(self, addresses: StackAddresses, saved_ports: SavedPorts) -> dict[str, int]:
         stack = self._stack
         access = self._remote_access
         ports = {"mqtt": addresses.mqtt_port}

@@ -9,7 +9,8 @@ Guarantees: the line is used only after every other check has passed. Later star
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
 from edgewater_server.site.cluster_mappings import check_cluster_mappings
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.gateway_service import start_gateway
@@ -77,7 +79,7 @@ class FurtherHost:
         self._ports = BrokerPorts(0, 0)
         self._sync: HostSync | None = None
 
-    def prepare(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
+    def prepare(self, saved_ports: SavedPorts) -> BrokerPorts:
         from edgewater_server.hosts.host_sync import HostSync
         from edgewater_server.hosts.joining import has_used_line
 
@@ -131,21 +133,21 @@ class FurtherHost:
         broker = self._read_own_broker()
         return "" if broker is None else broker.host
 
-    def _choose_ports(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
+    def _choose_ports(self, saved_ports: SavedPorts) -> BrokerPorts:
         stack = self._stack
-        known_ports = dict(saved_ports) if self._has_joined else {}
-        if broker := self._read_own_broker():
-            known_ports.setdefault("mqtts", broker.port)  # ports.json may have been deleted.
+        known_ports = saved_ports if self._has_joined else SavedPorts()
+        if broker := self._read_own_broker():  # ports.json may have been deleted.
+            known_ports = replace(known_ports, mqtts=known_ports.mqtts or broker.port)
 
         settings = load_settings(MqttSettings, "mqtt", file=stack.configuration.file)
         requested = get_requested_port(self._options.mqtt_port, stack.configuration)
         port, local_port = self._port_chooser.choose_tls(self.host, settings, requested, known_ports)
         ports = BrokerPorts(port or stack.ports.reserve_random(self.host), local_port)
 
-        for key, new_port in (("mqtts", ports.port), ("mqtt", ports.local_port)):
-            if known_ports.get(key, new_port) != new_port:
+        for old_port, new_port in ((known_ports.mqtts, ports.port), (known_ports.mqtt, ports.local_port)):
+            if old_port not in (None, new_port):
                 self._output.log_event(
-                    f"{WARNING} the broker moves from port {known_ports[key]} to {new_port}; "
+                    f"{WARNING} the broker moves from port {old_port} to {new_port}; "
                     "sensors and programs that use the old one must be changed"
                 )
         return ports
@@ -170,7 +172,7 @@ class FurtherHost:
     def check_generation(self) -> None:
         """Do nothing, because a further host is replaced by retiring it."""
 
-    def start_console(self, saved_ports: Mapping[str, int]) -> None:
+    def start_console(self, saved_ports: SavedPorts) -> None:
         """Do nothing, because the console's users are a file on the first host."""
 
     def list_broker_options(self) -> Sequence[str]:
@@ -178,7 +180,7 @@ class FurtherHost:
 
         return list_broker_options(self._options.directory)
 
-    def start_servers(self, addresses: StackAddresses, saved_ports: Mapping[str, int]) -> dict[str, int]:
+    def start_servers(self, addresses: StackAddresses, saved_ports: SavedPorts) -> dict[str, int]:
         ports = {"mqtts": self._ports.port, "mqtt": self._ports.local_port}
         if gateway := start_gateway(self._stack, addresses, saved_ports, is_local=True):
             ports["gateway"] = int(gateway.rpartition(":")[2])

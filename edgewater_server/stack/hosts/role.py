@@ -5,11 +5,12 @@ A stack that is in no cluster has the first host's role. See `first_host.py` and
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from edgewater.status.services import HostSyncEntry
+from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.stack import StackAddresses
 
 __all__ = ["BrokerPorts", "HostRole", "RoleLines"]
@@ -39,7 +40,7 @@ class HostRole(Protocol):
     http_host: str
     """The address at which HTTP functions listen."""
 
-    def prepare(self, saved_ports: Mapping[str, int]) -> BrokerPorts:
+    def prepare(self, saved_ports: SavedPorts) -> BrokerPorts:
         """Reserve the broker's ports, and get what this host needs for its certificates."""
 
     def check_lake(self) -> None:
@@ -48,11 +49,11 @@ class HostRole(Protocol):
     def check_generation(self) -> None:
         """Replace the old first host after a restore, or raise StopError if this one has been replaced."""
 
-    def start_console(self, saved_ports: Mapping[str, int]) -> None: ...
+    def start_console(self, saved_ports: SavedPorts) -> None: ...
 
     def list_broker_options(self) -> Sequence[str]: ...
 
-    def start_servers(self, addresses: StackAddresses, saved_ports: Mapping[str, int]) -> dict[str, int]:
+    def start_servers(self, addresses: StackAddresses, saved_ports: SavedPorts) -> dict[str, int]:
         """Start the servers that need the broker, and return the role's ports for the next run."""
 
     def note_functions(self, functions: Sequence[Path]) -> None:
