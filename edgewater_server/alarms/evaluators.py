@@ -22,6 +22,7 @@ from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 from edgewater_server.alarms.silence.silent_readings import SilentReadingEvaluator
 from edgewater_server.alarms.thresholds.event_notices import may_watch_events, suggest_lasts
 from edgewater_server.alarms.thresholds.rules import ThresholdEvaluator
+from edgewater_server.alarms.thresholds.values import SeriesKey
 from lake.devices.registry import ALL_DEVICES, RegistryEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateEntries
@@ -161,7 +162,7 @@ class RuleEvaluators:
         devices = defaultdict[str, list[str]](list)
         for entry in tracker.closed.values():
             if entry.kind == RuleKind.THRESHOLD and entry.until and may_watch_events(self._rules.alarms[entry.rule]):
-                series = entry.device, entry.reading, entry.stream or ""
+                series = SeriesKey(entry.device, entry.reading, entry.stream or "")
                 if self.thresholds.has_value_since(series, entry.until):
                     devices[entry.rule].append(entry.device)
         return [suggest_lasts(name, devices[name]) for name in sorted(devices)]

@@ -160,7 +160,7 @@ class AlarmTracker:
         elif entry.condition_until is None:
             self.closed[entry.key] = entry
         if entry.kind == RuleKind.THRESHOLD:
-            self._by_series[entry.device, entry.reading, entry.stream or ""].append(entry)
+            self._by_series[SeriesKey(entry.device, entry.reading, entry.stream or "")].append(entry)
         else:
             self._keys[str(entry.alarm)] = entry.key
             if len(self._keys) > _KEYS_MAX:
@@ -233,7 +233,7 @@ class AlarmTracker:
         def is_past(occurrence: Occurrence) -> bool:
             return is_settled(occurrence.alarm.name, _get_period(occurrence)[1])
 
-        history = self._by_series[evaluation.device, evaluation.reading, evaluation.stream]
+        history = self._by_series[SeriesKey(evaluation.device, evaluation.reading, evaluation.stream)]
         history[:] = [
             record
             for record in history

@@ -6,7 +6,7 @@ from datetime import datetime
 
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.thresholds.values import read_latest_times
+from edgewater_server.alarms.thresholds.values import SeriesKey, read_latest_times
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .records import is_stale
@@ -30,7 +30,7 @@ def refresh_measured_at(
     for record in stale:
         rule = rules.alarms.get(record.rule)
         if rule is not None and rule.kind == RuleKind.THRESHOLD:
-            keys[record] = record.alarm_device, record.reading, rule.stream
+            keys[record] = SeriesKey(record.alarm_device, record.reading, rule.stream)
 
     for with_text in (False, True):
         group = {record: key for record, key in keys.items() if rules.alarms[record.rule].is_state == with_text}

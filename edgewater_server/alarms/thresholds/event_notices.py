@@ -35,7 +35,7 @@ class LimitedEvents:
 
     def update(self, series: SeriesState, rules: Iterable[AlarmRule]) -> None:
         """Take the current runs of a series, which `rules` watch."""
-        key = series.device, series.reading, series.stream
+        key = SeriesKey(series.device, series.reading, series.stream)
         self._runs.pop(key, None)
         for rule in rules:
             run = series.runs.get(rule.name)

@@ -42,7 +42,8 @@ class PausedRules:
         self.alarm_starts = {}
         for alarm in holding:
             if alarm.alarm.name in names:
-                key, start = (alarm.device, alarm.reading, alarm.alarm.stream), alarm.since + alarm.offset
+                key = SeriesKey(alarm.device, alarm.reading, alarm.alarm.stream)
+                start = alarm.since + alarm.offset
                 self.alarm_starts[key] = min(start, self.alarm_starts.get(key, start))
 
     def find_start(self, rule: AlarmRule) -> datetime:

@@ -103,7 +103,7 @@ class TableScan:
             if timeline.has_steps:
                 # The rows may be from both sides of a step. Starting too early does no harm.
                 first += min(timeline.find_era(at).back for at in (first, batch["received"][index].as_py()))
-            yield NewValues((device, name, self._stream), low, high, has_watched_text, first)
+            yield NewValues(SeriesKey(device, name, self._stream), low, high, has_watched_text, first)
 
     def _advance_start(self, received: datetime) -> None:
         self.start = max(self.start, min(received, self._timeline.now) - PARTITION_LAG_MAX)
@@ -153,7 +153,7 @@ class TableScan:
         earliest_us = min(row["ts_us"], datetime_to_us(row["received_at"]))
         if self._timeline.has_steps:
             earliest_us = 0  # Only the query finds the ordered time.
-        key = row["device"], row["name"], self._stream
+        key = SeriesKey(row["device"], row["name"], self._stream)
         first = us_to_datetime(max(earliest_us, 0))
         low, high = (math.inf, -math.inf) if isinstance(value, str) else (value, value)
         return not matters(NewValues(key, low, high, self._values.is_watched_text(row["name"], value), first))

@@ -37,7 +37,7 @@ class UnconfirmedRuns:
 
     def update(self, series: SeriesState, rules: Iterable[AlarmRule]) -> None:
         """Take the current runs of a series. `rules` are resolved for its device."""
-        key = series.device, series.reading, series.stream
+        key = SeriesKey(series.device, series.reading, series.stream)
         self._runs.pop(key, None)
         if not series.runs or series.received is None:
             return

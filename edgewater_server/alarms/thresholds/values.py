@@ -6,7 +6,7 @@ import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -61,10 +61,29 @@ _SUMMARY_PERIOD_MIN = timedelta(hours=1)
 _DEVICES_IN_SQL_MAX = 1000
 _MICROSECOND = timedelta.resolution
 
-SeriesKey = tuple[str, str, str]
-"""A device, the name of a reading or column, and the column's stream, which is empty for a reading."""
 _Value = tuple[int, float | str, int, Era]
-_Row = tuple[int, int, float | None, int, int, int, str | None]
+
+
+class SeriesKey(NamedTuple):
+    """Identifies the values of one device's reading or column. It is stored as an array, in the order of its fields."""
+
+    device: str
+    reading: str
+    """The name of a reading, or of a column of `stream`."""
+    stream: str
+    """Empty for a reading."""
+
+
+class _Row(NamedTuple):
+    """A row of the query for values. `series` is the index of its key."""
+
+    series: int
+    time_us: int
+    number: float | None
+    received_us: int
+    epoch: int
+    seq: int
+    text: str | None
 
 
 class SeriesSummary(NamedTuple):
@@ -153,9 +172,9 @@ class ValueReader:
         """
         starts_by_stream = defaultdict[str, dict[SeriesKey, datetime]](dict)
         for key, start in starts.items():
-            starts_by_stream[key[2]][key] = start
+            starts_by_stream[key.stream][key] = start
         for stream, stream_starts in starts_by_stream.items():
-            if tables := self._list_tables(snapshot, stream, (key[1] for key in stream_starts)):
+            if tables := self._list_tables(snapshot, stream, (key.reading for key in stream_starts)):
                 yield from self._read_tables(snapshot, stream, tables, stream_starts)
 
     def _read_tables(
@@ -187,18 +206,23 @@ class ValueReader:
         era = self._timeline.era
         for index, values in itertools.groupby(rows, itemgetter(0)):
             if self._timeline.has_steps:
-                converted = self._convert_times(devices[index], values)
+                converted = self._convert_times(devices[index], map(_Row._make, values))
                 yield keys[index], sorted(converted, key=lambda item: (item[0], item[3].stepped))
             else:
-                yield keys[index], ((row[1], _get_value(row), row[3], era) for row in values)
+                # Making a _Row of each would slow a replay by a fifth.
+                unconverted = (
+                    (time_us, _get_value(number, text), received_us, era)
+                    for _, time_us, number, received_us, _, _, text in values
+                )
+                yield keys[index], unconverted
 
     def _convert_times(self, device: str, rows: Iterable[_Row]) -> Iterator[_Value]:
-        for (received_us, epoch, seq), batch in itertools.groupby(rows, itemgetter(3, 4, 5)):
+        for (received_us, epoch, seq), batch in itertools.groupby(rows, attrgetter("received_us", "epoch", "seq")):
             position = None if seq is None else ((device, epoch), seq)
             era = self._timeline.find_era(us_to_datetime(received_us), position)
             back_us = era.back // _MICROSECOND
             for row in batch:
-                yield row[1] + back_us, _get_value(row), received_us + back_us, era
+                yield row.time_us + back_us, _get_value(row.number, row.text), received_us + back_us, era
 
     def summarize(
         self,
@@ -233,7 +257,7 @@ class ValueReader:
         summaries = {}
         for batch in stream_query_batches(relations, sql, [since]):
             for row in iter_row_dicts(batch):
-                key = row.pop("device"), row.pop("name"), stream
+                key = SeriesKey(row.pop("device"), row.pop("name"), stream)
                 summaries[key] = SeriesSummary(**row)
         return summaries
 
@@ -249,18 +273,19 @@ def read_latest_times(
     """Return the time of the latest live value of those series that have received one since `since`."""
     is_value = _format_is_value(with_text=with_text)
     latest: dict[SeriesKey, datetime] = {}
-    for stream in {key[2] for key in keys}:
+    for stream in {key.stream for key in keys}:
         tables = _list_tables(snapshot, stream, with_text=with_text)
         if not tables:
             continue
 
-        devices = [key[0] for key in keys if key[2] == stream]
-        source = _select_from(snapshot, stream, tables, {key[1] for key in keys if key[2] == stream})
+        devices = [key.device for key in keys if key.stream == stream]
+        source = _select_from(snapshot, stream, tables, {key.reading for key in keys if key.stream == stream})
         sql = f"""SELECT device, name, max({EVENT_TIME_SQL}) AS latest FROM ({source}) r
             WHERE received_at >= ? AND device IN ? AND ({is_value}) AND {IS_LIVE_SQL} GROUP BY ALL"""  # noqa: S608 - quoted
         relations = [_select_arrived_since(snapshot, table, since) for table in tables]
         for batch in stream_query_batches(relations, sql, [since, devices]):
-            latest |= {(row["device"], row["name"], stream): row["latest"] for row in iter_row_dicts(batch)}
+            for row in iter_row_dicts(batch):
+                latest[SeriesKey(row["device"], row["name"], stream)] = row["latest"]
     return latest
 
 
@@ -293,8 +318,7 @@ def _format_is_value(*, with_text: bool) -> str:
     return f"NOT isnan(value) OR {is_text}" if with_text else "NOT isnan(value)"
 
 
-def _get_value(row: _Row) -> float | str:
-    number, text = row[2], row[6]
+def _get_value(number: float | None, text: str | None) -> float | str:
     return (text or "") if number is None else number
 
 

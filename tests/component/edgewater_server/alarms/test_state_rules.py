@@ -11,7 +11,7 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater_server.alarms.backtest import backtest_rules
 from edgewater_server.alarms.coverage import measure_coverage
-from edgewater_server.alarms.thresholds.values import read_latest_times
+from edgewater_server.alarms.thresholds.values import SeriesKey, read_latest_times
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.tables.staging import PositionUpdate
@@ -69,7 +69,7 @@ def test_lasting_text_raises_an_alarm_until_it_is_unavailable(tmp_path: Path, st
 
     coverage = measure_coverage(snapshot, rules)["stoppage"]
     assert (coverage.text, coverage.warning) == ("on 1 device", "")
-    key = "press", "mode", stream
+    key = SeriesKey("press", "mode", stream)
     assert read_latest_times(snapshot, [key], since, with_text=True) == {key: since}
 
 
