@@ -19,7 +19,7 @@ from bisect import bisect_left
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime, timedelta, tzinfo
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 import pyarrow as pa
@@ -38,7 +38,7 @@ from .occurrence import NOT_EXPECTED, NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED,
 from .routing import AlarmRouter
 from .table import ALARMS, MESSAGES, SCHEMA, get_change_time
 
-__all__ = ["AlarmRecord", "AlarmTracker"]
+__all__ = ["AlarmRecord", "AlarmState", "AlarmTracker"]
 
 HISTORY_PERIOD = timedelta(days=30)
 _KEYS_MAX = 10_000
@@ -48,18 +48,24 @@ _LATE_AFTER = timedelta(days=1)
 _EVENT_DELAY_MAX_S = 60.0
 """An event of this age is still announced as raised, even if its rule's `lasts` is shorter."""
 
+if TYPE_CHECKING:
+    AlarmState = Literal["raised", "ended", "taken back"]
+else:
+    # msgspec would enforce a Literal, and a row with a state of a later release would stop the service.
+    AlarmState = str
+
 
 class AlarmRecord(msgspec.Struct, kw_only=True, eq=False):
     """The columns of an alarm that the service writes.
 
     `subject` names the alarm in later notifications. `told` lists its receivers, one per line.
-    `alarm` is its number, and `state` is "raised", "ended" or "taken back".
+    `alarm` is its number.
     `confirmation_told` is true once the receivers have been notified that a user acknowledged it.
     `condition_since` and `condition_until` are the period in which its condition held, with `Occurrence.offset` added.
     """
 
     alarm: int
-    state: str = "raised"
+    state: AlarmState = "raised"
     rule: str
     kind: str
     """The value of a `RuleKind`. It is not validated, so that a row with an unknown kind cannot stop the service."""
@@ -424,7 +430,7 @@ class AlarmTracker:
         entry.reason = reason
         self._announce_end(entry, "ended")
 
-    def _announce_end(self, entry: AlarmRecord, state: str) -> None:
+    def _announce_end(self, entry: AlarmRecord, state: AlarmState) -> None:
         if self.open.get(entry.key) is entry:
             del self.open[entry.key]
             if entry.changed_at is None and (start := (entry, "raised", entry.text)) in self.events:

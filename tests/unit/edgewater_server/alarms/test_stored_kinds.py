@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
+import msgspec
+
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.delivery.destinations import Destination, DestinationBook
+from edgewater_server.alarms.tracker import AlarmRecord
 
 
 def test_receiver_of_an_unknown_kind_does_not_hide_the_other_destinations(tmp_path):
@@ -12,3 +17,11 @@ def test_receiver_of_an_unknown_kind_does_not_hide_the_other_destinations(tmp_pa
     DestinationBook(file).set_receivers({"log": log, "phone": Receiver("phone", "sms", ("112",))})
 
     assert DestinationBook(file)[Destination("log", "alarms.jsonl")] == log
+
+
+def test_alarm_with_an_unknown_state_is_read():
+    texts = dict.fromkeys(("rule", "kind", "severity", "device", "site", "reading", "text", "subject", "told"), "")
+    since = datetime(2026, 1, 1, tzinfo=UTC)
+    row = {**texts, "alarm": 1, "state": "shelved", "since": since, "condition_since": since}
+
+    assert msgspec.convert(row, AlarmRecord).state == "shelved"
