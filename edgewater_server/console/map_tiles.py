@@ -47,6 +47,6 @@ def list_tile_warnings(settings: ConsoleSettings) -> list[str]:
         return []
     warning = (
         "[console] map_tiles is set without map_attribution, but most providers require a credit on the map; "
-        'for OpenStreetMap, set map_attribution = "© OpenStreetMap contributors, openstreetmap.org/copyright"'
+        "set map_attribution to the text that yours asks for"
     )
     return [warning]

@@ -59,6 +59,6 @@ def test_check_warns_of_tiles_without_a_credit_until_its_advice_is_followed(tmp_
     assert warning.startswith(f"{file}:2: ")
     assert ("hidden" in warning, findings.errors) == (False, [])
 
-    file.write_text(settings + warning.rpartition(", set ")[2], "utf-8")
+    file.write_text(settings + 'map_attribution = "Tiles by Example"\n')
     findings = check_settings(file, "").findings
     assert (findings.warnings, findings.errors) == ([], [])
