@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
+import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.streams import ROW_KEY_COLUMN
@@ -17,15 +18,25 @@ from .protocol import Failure, encode_rows
 
 __all__ = ["Output", "encode_results"]
 
-Output = tuple[Record, Row, int, str, str]
-"""A record that a call has returned, with the row, the time and the key's name of that call, and the record's table."""
-
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
+
+
+class Output(msgspec.Struct):
+    """A record that a call has returned, with the row, the time and the key's name of that call.
+
+    One is made for each result, and a NamedTuple would take much longer to make.
+    """
+
+    record: Record
+    row: Row
+    time_us: int
+    key_name: str
+    table: str
 
 
 def encode_results(table: str, key: Sequence[str], outputs: Sequence[Output], failures: list[Failure]) -> list[bytes]:
     """Return the results for `table` as Arrow tables. Those that Arrow cannot hold become `failures`."""
-    results = [output for output in outputs if output[-1] == table]
+    results = [output for output in outputs if output.table == table]
     return [*_encode_with_bisection(table, key, results, failures)] if results else []
 
 
@@ -45,9 +56,10 @@ def _encode_with_bisection(
 
 def _build_table(key: Sequence[str], results: Sequence[Output]) -> pa.Table:
     """Return `ts`, the key, the step's columns and `row_ts`. A column without any value is left out."""
-    records, rows, times, key_names, _ = zip(*results, strict=True)
+    records = [result.record for result in results]
+    times = [result.time_us for result in results]
     names = dict.fromkeys(chain.from_iterable(records))
-    defaults = {name: [row[name] for row in rows] for name in key}
+    defaults = {name: [result.row[name] for result in results] for name in key}
     if "ts" in names and "ts" not in key:
         defaults["ts"] = [*map(us_to_datetime, times)]
 
@@ -62,8 +74,7 @@ def _build_table(key: Sequence[str], results: Sequence[Output]) -> pa.Table:
     columns = {"ts": time_column} | {name: build_column(name, column) for name, column in values.items()}
     columns[ROW_TS_COLUMN] = time_column
     if not names.keys().isdisjoint(key):
-        origins = zip(records, rows, key_names, strict=True)
-        row_keys = [key_name if _overrides_key(key, record, row) else None for record, row, key_name in origins]
+        row_keys = [result.key_name if _overrides_key(key, result.record, result.row) else None for result in results]
         columns[ROW_KEY_COLUMN] = pa.array(row_keys)
     return pa.table({name: column for name, column in columns.items() if not pa.types.is_null(column.type)})
 
@@ -73,7 +84,7 @@ def _overrides_key(key: Sequence[str], record: Record, row: Row) -> bool:
 
 
 def _complete_result(key: Sequence[str], result: Output) -> Record:
-    record, row, time_us, key_name, _ = result
-    time = us_to_datetime(time_us)
-    row_key = None if record.keys().isdisjoint(key) else key_name
+    record, row = result.record, result.row
+    time = us_to_datetime(result.time_us)
+    row_key = None if record.keys().isdisjoint(key) else result.key_name
     return {"ts": time, **{name: row[name] for name in key}, **record, ROW_TS_COLUMN: time, ROW_KEY_COLUMN: row_key}

@@ -169,7 +169,7 @@ class RowLoop:
             result = function(row.copy(), state)
             if result is not None:
                 for table, record in collect_records(result, tables):
-                    self.outputs.append((record, row, times[index], self._key, table))
+                    self.outputs.append(Output(record, row, times[index], self._key, table))
             if store is None:
                 self._replays.append((function, row))
             else:
@@ -183,9 +183,10 @@ class RowLoop:
 
     def _undo_call(self, row: Row) -> None:
         """Take back what the failed call for `row` has done to the results and the state."""
-        for calls in (self.outputs, self._replays):
-            while calls and calls[-1][1] is row:
-                calls.pop()
+        while self.outputs and self.outputs[-1].row is row:
+            self.outputs.pop()
+        while self._replays and self._replays[-1][1] is row:
+            self._replays.pop()
 
         if not self._can_restore:
             self._is_lost = True
