@@ -3,7 +3,6 @@
 import { get, submit } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
 import { StackCommand, withDirectory } from "../shared/commands.js";
-import { Button, Choice, ErrorNotice } from "../shared/controls.js";
 import { useRequest } from "../shared/hooks.js";
 import { attempt, showToast } from "../shared/messages.js";
 import { countOf, formatDuration, formatFixed } from "../shared/numbers.js";
@@ -14,6 +13,7 @@ import { hiddenHeading, Table } from "../shared/table.js";
 import { alarmText, moment, onPhone, safeText, severityMark, soft } from "../shared/text.js";
 import { now } from "../shared/time.js";
 import { buildUrl, changeUrl, getDeviceUrl, useUrlParams } from "../shared/url.js";
+import { Button, Choice, ErrorNotice } from "../shared/widgets.js";
 
 /** @import { Column } from "../shared/table.js" */
 /** @typedef {keyof typeof TABS} Tab */

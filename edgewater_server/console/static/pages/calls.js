@@ -2,13 +2,13 @@
 
 import { get } from "../shared/api.js";
 import { Command, StackCommand } from "../shared/commands.js";
-import { ErrorNotice } from "../shared/controls.js";
 import { useRequest } from "../shared/hooks.js";
 import { countOf, formatFixed, formatRate } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
 import { html } from "../shared/preact.js";
 import { Table } from "../shared/table.js";
 import { deviceLink, joinWith, mark, moment, safeText, soft } from "../shared/text.js";
+import { ErrorNotice } from "../shared/widgets.js";
 
 /** @import { Column } from "../shared/table.js" */
 

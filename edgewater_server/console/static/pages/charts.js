@@ -5,7 +5,6 @@ import { isLimited } from "../shared/audience.js";
 import { DAY_S } from "../shared/calendar.js";
 import { addSelection, buildLine, LINES_MAX, summarizeLine } from "../shared/chart_lines.js";
 import { listDevices, loadCharts, omitDevices } from "../shared/chart_loading.js";
-import { Button, Choice, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/controls.js";
 import { settle, usePageTitle, useRequest } from "../shared/hooks.js";
 import { getValueAt } from "../shared/lines.js";
 import { copyText, showToast } from "../shared/messages.js";
@@ -23,6 +22,7 @@ import { hiddenHeading, Table } from "../shared/table.js";
 import { deviceLink, onPhone, safeText, soft } from "../shared/text.js";
 import { parseRange } from "../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
+import { Button, Choice, ErrorNotice, handleSubmit, handleValue, Warnings } from "../shared/widgets.js";
 
 /** @import { Reading, Statistic } from "../shared/chart_lines.js" */
 /** @import { Charts, History } from "../shared/chart_loading.js" */

@@ -3,7 +3,6 @@
 import { get, submit } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
 import { Confirmation } from "../shared/confirmation.js";
-import { Button, ErrorNotice } from "../shared/controls.js";
 import { nameCopy } from "../shared/dashboard_editing.js";
 import { handleFiles } from "../shared/files.js";
 import { useRequest } from "../shared/hooks.js";
@@ -14,6 +13,7 @@ import { html, useRef, useState } from "../shared/preact.js";
 import { useIsEditor } from "../shared/status.js";
 import { moment, safeText } from "../shared/text.js";
 import { buildUrl, getDashboardUrl } from "../shared/url.js";
+import { Button, ErrorNotice } from "../shared/widgets.js";
 
 const FILE_BYTES_MAX = 1e6;
 const FILE_ADVICE = "Choose a file that was exported from a dashboard.";

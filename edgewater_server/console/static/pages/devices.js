@@ -3,7 +3,6 @@
 import { AddDevice } from "../shared/add_device.js";
 import { get } from "../shared/api.js";
 import { isLimited } from "../shared/audience.js";
-import { Button, Choice, ErrorNotice, handleValue, moveFocusByArrow, Warnings } from "../shared/controls.js";
 import { useRequest, useWindowEvent } from "../shared/hooks.js";
 import { countOf, formatDuration, formatFixed } from "../shared/numbers.js";
 import { showPage } from "../shared/page.js";
@@ -22,6 +21,7 @@ import {
 } from "../shared/text.js";
 import { formatAgo, formatDate } from "../shared/time.js";
 import { changeUrl, useUrlParams } from "../shared/url.js";
+import { Button, Choice, ErrorNotice, handleValue, moveFocusByArrow, Warnings } from "../shared/widgets.js";
 
 /** @import { Column } from "../shared/table.js" */
 /** @typedef {Record<string, Record<string, Api.LatestValue>>} LatestValues */

@@ -1,9 +1,9 @@
 // Sign in and return to the requested page. A user who is signed in and opens this page directly can sign out.
 
 import { get, post, send } from "../shared/api.js";
-import { Button, handleSubmit } from "../shared/controls.js";
 import { settle } from "../shared/hooks.js";
 import { html, render, useLayoutEffect, useRef, useState } from "../shared/preact.js";
+import { Button, handleSubmit } from "../shared/widgets.js";
 
 const target = new URLSearchParams(location.search).get("to");
 

@@ -3,12 +3,12 @@
 // A page that is out of date sends nothing but Off. The alarm service checks that again.
 
 import { get, pause, post } from "./api.js";
-import { Button, GuardedButton, handleValue } from "./controls.js";
 import { settle, useNow } from "./hooks.js";
 import { html, useLayoutEffect, useRef, useState } from "./preact.js";
 import { loadStyles } from "./styles.js";
 import { mark, safeText } from "./text.js";
 import { now, zone } from "./time.js";
+import { Button, GuardedButton, handleValue } from "./widgets.js";
 
 /** @import { ApiError } from "./api.js" */
 /** @typedef {{ answer: Api.Controls, wallMs: number, steadyMs: number }} Shown The times are those of the request. */

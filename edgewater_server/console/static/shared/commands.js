@@ -1,10 +1,10 @@
 // The shell commands that pages suggest.
 
-import { Button } from "./controls.js";
 import { copyText } from "./messages.js";
 import { html } from "./preact.js";
 import { status } from "./status.js";
 import { useStore } from "./store.js";
+import { Button } from "./widgets.js";
 
 /** @param {string} word */
 export function quoteForShell(word) {

@@ -1,7 +1,7 @@
 // The dialog that asks before an action.
 
-import { Button, Dialog } from "./controls.js";
 import { html } from "./preact.js";
+import { Button, Dialog } from "./widgets.js";
 
 /**
  * @param {object} props

@@ -2,10 +2,10 @@
 // Pictures are drawn on a canvas, so that the content security policy need not allow data: or blob: addresses.
 
 import { saveFile } from "./api.js";
-import { Button } from "./controls.js";
 import { countOf, formatFixed, formatValue } from "./numbers.js";
 import { Plot } from "./plot.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "./preact.js";
+import { Button } from "./widgets.js";
 
 /** @import { Span } from "./time_range.js" */
 

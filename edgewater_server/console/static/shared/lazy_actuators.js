@@ -1,8 +1,8 @@
 // Load the script of the project's controls only on a page that has some.
 
-import { ErrorNotice } from "./controls.js";
 import { useRequest } from "./hooks.js";
 import { html } from "./preact.js";
+import { ErrorNotice } from "./widgets.js";
 
 /** @param {{ targets: Api.ControlTarget[] }} props */
 export function LazyActuators(props) {

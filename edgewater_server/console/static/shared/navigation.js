@@ -1,7 +1,6 @@
 // The links to the pages: a side bar, or on a phone a bar at the bottom.
 
 import { canOpen, isLimited } from "./audience.js";
-import { Button, handleValue } from "./controls.js";
 import { useNow } from "./hooks.js";
 import { formatFixed } from "./numbers.js";
 import { html } from "./preact.js";
@@ -9,6 +8,7 @@ import { listPipelineDelays, status, useOverview, useUser } from "./status.js";
 import { useStore } from "./store.js";
 import { safeText } from "./text.js";
 import { formatSecond, zone } from "./time.js";
+import { Button, handleValue } from "./widgets.js";
 
 /** @typedef {{ title: string, href: string, pages: string[] }} Link */
 

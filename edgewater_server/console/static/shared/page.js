@@ -1,7 +1,6 @@
 // The frame around each page: navigation, search, and the messages about the connection and about failures.
 
 import { loadingText, toApiError } from "./api.js";
-import { Button, Warnings } from "./controls.js";
 import { useWindowEvent } from "./hooks.js";
 import { copyText, failures, reportFailure, toast } from "./messages.js";
 import { BottomBar, LINKS, SideBar } from "./navigation.js";
@@ -12,6 +11,7 @@ import { useStore } from "./store.js";
 import { safeText } from "./text.js";
 import { formatSecond } from "./time.js";
 import { getDeviceUrl } from "./url.js";
+import { Button, Warnings } from "./widgets.js";
 
 function Failures() {
   const byText = new Map([...useStore(failures).values()].map((item) => [item.title + item.message, item]));

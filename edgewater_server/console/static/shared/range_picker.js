@@ -1,7 +1,6 @@
 // The controls that choose the time range of a page with charts. The range is kept in the URL.
 
 import { fromWallClock, toWallClock } from "./calendar.js";
-import { Button, Choice, Dialog, GuardedButton, handleSubmit, handleValue } from "./controls.js";
 import { useWindowEvent } from "./hooks.js";
 import { html, useState } from "./preact.js";
 import { formatDateAndTime, now, zone } from "./time.js";
@@ -15,6 +14,7 @@ import {
   zoomRange,
 } from "./time_range.js";
 import { changeUrl, isZoomed } from "./url.js";
+import { Button, Choice, Dialog, GuardedButton, handleSubmit, handleValue } from "./widgets.js";
 
 /** @import { Span, TimeRange } from "./time_range.js" */
 /** @typedef {[TimeRange, string][]} NamedRanges */

@@ -1,12 +1,12 @@
 // The button and the dialog that download the readings or the results of jobs in a time range.
 
 import { downloadAttachment } from "./api.js";
-import { Button, Dialog, ErrorNotice, GuardedButton, handleValue, Warnings } from "./controls.js";
 import { settle } from "./hooks.js";
 import { html, useState } from "./preact.js";
 import { describeRange, resolveNow } from "./range_picker.js";
 import { safeText } from "./text.js";
 import { zone } from "./time.js";
+import { Button, Dialog, ErrorNotice, GuardedButton, handleValue, Warnings } from "./widgets.js";
 
 /** @typedef {{ name: string, params: Record<string, string> }} Content What a file has, and how it is asked for. */
 

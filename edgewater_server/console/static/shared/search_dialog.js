@@ -1,11 +1,11 @@
 // A dialog that searches devices, together with other entries that its user provides.
 
 import { get } from "./api.js";
-import { Button, Dialog, handleValue, moveFocusByArrow } from "./controls.js";
 import { useRequest } from "./hooks.js";
 import { formatFixed } from "./numbers.js";
 import { html, useState } from "./preact.js";
 import { safeText } from "./text.js";
+import { Button, Dialog, handleValue, moveFocusByArrow } from "./widgets.js";
 
 const LISTED_MAX = 50;
 

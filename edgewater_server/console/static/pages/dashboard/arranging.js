@@ -1,10 +1,10 @@
 // Moving and resizing panels in the editor: by pointer, by keyboard, and with buttons.
 
-import { Button, GuardedButton } from "../../shared/controls.js";
 import { getPanelTitle } from "../../shared/dashboard_documents.js";
 import { clamp, countOf } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { Button, GuardedButton } from "../../shared/widgets.js";
 import { Panel } from "./panel.js";
 
 /**

@@ -1,10 +1,10 @@
 // The field that chooses the controls of a panel.
 
 import { get } from "../../shared/api.js";
-import { Button, ErrorNotice, Field } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { html } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { Button, ErrorNotice, Field } from "../../shared/widgets.js";
 
 /** @param {import("./panel_form.js").FieldProps} props */
 export function ControlFields({ fields: { controls: chosen }, change }) {

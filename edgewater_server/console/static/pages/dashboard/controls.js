@@ -2,7 +2,6 @@
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
-import { Button, Dialog, Field } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
 import { html, useRef, useState } from "../../shared/preact.js";
@@ -11,6 +10,7 @@ import { SearchDialog } from "../../shared/search_dialog.js";
 import { joinWith, safeText } from "../../shared/text.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, changeUrl, useUrlParams } from "../../shared/url.js";
+import { Button, Dialog, Field } from "../../shared/widgets.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { Suggestion } from "../../shared/search_dialog.js" */

@@ -1,7 +1,6 @@
 // The dashboard editor: adding, arranging and removing panels, and saving. Nothing is stored until Save.
 
 import { submit } from "../../shared/api.js";
-import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/controls.js";
 import { getSavedRange, SAVED_RANGES } from "../../shared/dashboard_documents.js";
 import { nameCopy, PANELS_MAX } from "../../shared/dashboard_editing.js";
 import { settle, useBodyClass, useWindowEvent } from "../../shared/hooks.js";
@@ -9,6 +8,7 @@ import { showToast } from "../../shared/messages.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { loadStyles } from "../../shared/styles.js";
 import { safeText } from "../../shared/text.js";
+import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/widgets.js";
 import { ArrangeBar, EditablePanel } from "./arranging.js";
 import { useView, ViewControls } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";

@@ -1,6 +1,5 @@
 // Whether a dashboard is live: its data is current all the way from the devices that it shows to this page.
 
-import { keepFirstSentences } from "../../shared/controls.js";
 import { useBodyClass, useNow } from "../../shared/hooks.js";
 import { formatDuration } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
@@ -9,6 +8,7 @@ import { describeDelay, listDeviceDelays, listPipelineDelays, status } from "../
 import { useStore } from "../../shared/store.js";
 import { mark, safeText } from "../../shared/text.js";
 import { formatDayAndTime, formatMinute, now, RECENT_S } from "../../shared/time.js";
+import { keepFirstSentences } from "../../shared/widgets.js";
 
 /** @import { Board } from "./data.js" */
 /** @typedef {{ level: "well" | "warn" | "bad", sentences: string[], isLate?: boolean }} Freshness */

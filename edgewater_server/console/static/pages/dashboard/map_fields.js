@@ -1,9 +1,9 @@
 // The fields that choose the readings of a map.
 
-import { handleValue } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { html } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { handleValue } from "../../shared/widgets.js";
 import { loadReadingNames } from "./reading_fields.js";
 
 /** @param {import("./panel_form.js").FieldProps} props */

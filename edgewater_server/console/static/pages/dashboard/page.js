@@ -1,7 +1,6 @@
 // A dashboard's page, and its wall display. The URL holds the whole view.
 
 import { whileLoading } from "../../shared/api.js";
-import { Button, ErrorNotice, Warnings } from "../../shared/controls.js";
 import { getPanelTitle, getSavedRange, NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { settle, useBodyClass, usePageTitle, useWindowEvent } from "../../shared/hooks.js";
 import { NOT_UPDATED, showToast } from "../../shared/messages.js";
@@ -13,6 +12,7 @@ import { useIsEditor, useUser } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
+import { Button, ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { describeSelection, SELECTION_KEYS, ShareDialog, useView, ViewControls } from "./controls.js";
 import { useBoard } from "./data.js";
 import { DelayBanner, WallStatus } from "./freshness.js";

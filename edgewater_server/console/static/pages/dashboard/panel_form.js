@@ -1,8 +1,8 @@
 // The form that adds or edits one panel, with a preview.
 
-import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
 import { getDefaultSize, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { html, useState } from "../../shared/preact.js";
+import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/widgets.js";
 import { ControlFields } from "./control_fields.js";
 import { DevicePicker } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";

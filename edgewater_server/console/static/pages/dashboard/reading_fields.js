@@ -1,10 +1,10 @@
 // The fields that choose what a panel shows: readings, or columns of a job's table or view.
 
 import { get } from "../../shared/api.js";
-import { Button, Choice, Field, handleValue } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { Button, Choice, Field, handleValue } from "../../shared/widgets.js";
 
 /** @import { FieldProps } from "./panel_form.js" */
 

@@ -2,13 +2,13 @@
 
 import { get } from "../../shared/api.js";
 import { quoteForShell, StackCommand } from "../../shared/commands.js";
-import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { formatFixed } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
 import { RevisionsTable } from "../../shared/revisions.js";
 import { Table } from "../../shared/table.js";
 import { deviceLink, moment, onPhone, safeText, soft } from "../../shared/text.js";
+import { ErrorNotice } from "../../shared/widgets.js";
 
 /** @import { Column } from "../../shared/table.js" */
 

@@ -4,7 +4,6 @@ import { AddDevice } from "../../shared/add_device.js";
 import { get, submit } from "../../shared/api.js";
 import { StackCommand, withDirectory } from "../../shared/commands.js";
 import { Confirmation } from "../../shared/confirmation.js";
-import { Button, ErrorNotice } from "../../shared/controls.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { failures, showToast } from "../../shared/messages.js";
 import { countOf } from "../../shared/numbers.js";
@@ -14,6 +13,7 @@ import { describeState } from "../../shared/revisions.js";
 import { useIsEditor } from "../../shared/status.js";
 import { useStore } from "../../shared/store.js";
 import { safeText } from "../../shared/text.js";
+import { Button, ErrorNotice } from "../../shared/widgets.js";
 import { buildCommand, Details, REFRESH_S } from "./details.js";
 import { Figures, RolloutState, StatesBar } from "./rollout.js";
 

@@ -2,12 +2,12 @@
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
-import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { describeValue, ValueDownload, ValueView } from "../../shared/large_values.js";
 import { html } from "../../shared/preact.js";
 import { Age, safeText } from "../../shared/text.js";
 import { buildUrl } from "../../shared/url.js";
+import { ErrorNotice } from "../../shared/widgets.js";
 
 const REFRESH_S = 30;
 const EARLIER_ROWS = 20;

@@ -2,7 +2,6 @@
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
-import { ErrorNotice, Warnings } from "../../shared/controls.js";
 import { usePageTitle, useRequest } from "../../shared/hooks.js";
 import { LazyActuators } from "../../shared/lazy_actuators.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
@@ -22,6 +21,7 @@ import {
   soft,
 } from "../../shared/text.js";
 import { formatAgo, now } from "../../shared/time.js";
+import { ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { NewestValues } from "./newest_values.js";
 import { Readings } from "./readings.js";
 import { RegistryForm } from "./registry_form.js";

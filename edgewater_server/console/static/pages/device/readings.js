@@ -2,7 +2,6 @@
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
-import { ErrorNotice, Warnings } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { NO_BUCKETS } from "../../shared/lines.js";
 import { clamp, countOf } from "../../shared/numbers.js";
@@ -17,6 +16,7 @@ import { alarmText, labelListedDevice, moment, onPhone, safeText, severityMark }
 import { formatAgo, now, zone } from "../../shared/time.js";
 import { parseRange } from "../../shared/time_range.js";
 import { buildUrl, useUrlParams } from "../../shared/url.js";
+import { ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { Reading } from "./reading.js";
 
 /** @import { Column } from "../../shared/table.js" */

@@ -2,12 +2,12 @@
 
 import { submit } from "../../shared/api.js";
 import { quoteForShell, StackCommand, withDirectory } from "../../shared/commands.js";
-import { ErrorNotice, handleSubmit, Warnings } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { html, useState } from "../../shared/preact.js";
 import { useIsEditor } from "../../shared/status.js";
 import { safeText } from "../../shared/text.js";
+import { ErrorNotice, handleSubmit, Warnings } from "../../shared/widgets.js";
 
 const UNITS_OFFERED = 10;
 const ADDED_FIELD = "="; // No key of the registry can have this name.

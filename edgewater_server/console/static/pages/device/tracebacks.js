@@ -1,10 +1,10 @@
 // The tracebacks of a device's functions. They stay on the device until this section asks for them.
 
 import { get } from "../../shared/api.js";
-import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
 import { moment, safeLines, safeText } from "../../shared/text.js";
+import { ErrorNotice } from "../../shared/widgets.js";
 
 /** Longer than the server waits for a device. */
 const TIMEOUT_S = 40;

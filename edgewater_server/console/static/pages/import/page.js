@@ -2,7 +2,6 @@
 
 import { get, pause, send, submit, whileLoading } from "../../shared/api.js";
 import { StackCommand } from "../../shared/commands.js";
-import { Button, ErrorNotice } from "../../shared/controls.js";
 import { formatSize, handleFiles } from "../../shared/files.js";
 import { settle, useRequest, useWindowEvent } from "../../shared/hooks.js";
 import { attempt } from "../../shared/messages.js";
@@ -12,6 +11,7 @@ import { html, useLayoutEffect, useState } from "../../shared/preact.js";
 import { useUser } from "../../shared/status.js";
 import { safeLines, safeText } from "../../shared/text.js";
 import { changeUrl, getDeviceUrl, useUrlParams } from "../../shared/url.js";
+import { Button, ErrorNotice } from "../../shared/widgets.js";
 import { describeRows, FormatQuestion, OverlapQuestion, Preview } from "./preview.js";
 
 /** @import { Actions } from "./preview.js" */

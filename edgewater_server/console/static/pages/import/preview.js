@@ -1,12 +1,12 @@
 // The preview of an uploaded file, and the questions about it.
 
 import { Command } from "../../shared/commands.js";
-import { Button, handleSubmit, handleValue } from "../../shared/controls.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
 import { Table } from "../../shared/table.js";
 import { joinWith, onPhone, safeText, soft } from "../../shared/text.js";
 import { formatDate, formatMinute, zone } from "../../shared/time.js";
+import { Button, handleSubmit, handleValue } from "../../shared/widgets.js";
 
 /** @import { Column } from "../../shared/table.js" */
 

@@ -1,13 +1,13 @@
 // The overview's current values. The server chooses the readings and the devices, the most urgent ones first.
 
 import { get } from "../../shared/api.js";
-import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { countOf, formatFixed, formatValue } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
 import { safeText, valueWithUnit } from "../../shared/text.js";
 import { buildUrl } from "../../shared/url.js";
 import { describeUrgent, valueTile } from "../../shared/value_tiles.js";
+import { ErrorNotice } from "../../shared/widgets.js";
 
 const REFRESH_S = 5;
 

@@ -3,7 +3,6 @@
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
 import { StackCommand } from "../../shared/commands.js";
-import { Warnings } from "../../shared/controls.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
@@ -12,6 +11,7 @@ import { listPipelineDelays, status } from "../../shared/status.js";
 import { useStore } from "../../shared/store.js";
 import { mark } from "../../shared/text.js";
 import { getDashboardUrl } from "../../shared/url.js";
+import { Warnings } from "../../shared/widgets.js";
 import { CurrentValues, useFleetSummary } from "./current_values.js";
 import { Dashboards, FirstSteps, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
 import { Services, Throughput } from "./services.js";

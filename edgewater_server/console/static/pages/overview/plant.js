@@ -2,12 +2,12 @@
 
 import { get } from "../../shared/api.js";
 import { Command, StackCommand } from "../../shared/commands.js";
-import { ErrorNotice } from "../../shared/controls.js";
 import { useRequest } from "../../shared/hooks.js";
 import { countOf } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
 import { alarmText, labelListedDevice, mark, moment, safeText, severityMark } from "../../shared/text.js";
 import { getDashboardUrl, getDeviceUrl } from "../../shared/url.js";
+import { ErrorNotice } from "../../shared/widgets.js";
 
 const TROUBLE_URL = "devices.html?state=trouble";
 const DASHBOARDS_LISTED = 24;

@@ -1,9 +1,9 @@
 // The query's text field with its completions, and the list of tables whose names it completes.
 
-import { Button, ErrorNotice, handleSubmit } from "../../shared/controls.js";
 import { countOf } from "../../shared/numbers.js";
 import { html, useState } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { Button, ErrorNotice, handleSubmit } from "../../shared/widgets.js";
 import { quoteName } from "./text.js";
 
 /** @import { Loaded } from "../../shared/hooks.js" */

@@ -2,12 +2,12 @@
 
 import { get, post, whileLoading } from "../../shared/api.js";
 import { getOffset } from "../../shared/calendar.js";
-import { Choice, ErrorNotice } from "../../shared/controls.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { showPage } from "../../shared/page.js";
 import { html, useLayoutEffect, useRef, useState } from "../../shared/preact.js";
 import { configuredZone, now, zone } from "../../shared/time.js";
 import { changeUrl } from "../../shared/url.js";
+import { Choice, ErrorNotice } from "../../shared/widgets.js";
 import { Editor, TableList } from "./editor.js";
 import { QueryResult } from "./result.js";
 import { cycleSort, sortQuery } from "./text.js";

@@ -2,7 +2,6 @@
 
 import { download } from "../../shared/api.js";
 import { quoteForShell, withDirectory } from "../../shared/commands.js";
-import { Button, Choice, ErrorNotice, Warnings } from "../../shared/controls.js";
 import { settle } from "../../shared/hooks.js";
 import { showToast } from "../../shared/messages.js";
 import { countOf, formatFixed } from "../../shared/numbers.js";
@@ -14,6 +13,7 @@ import { Table } from "../../shared/table.js";
 import { deviceLink, safeText } from "../../shared/text.js";
 import { configuredZone, zone } from "../../shared/time.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
+import { Button, Choice, ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { SavePanelDialog } from "./save_panel.js";
 import { ValueCell } from "./value_cell.js";
 

@@ -1,12 +1,12 @@
 // The dialog that adds a query to a dashboard.
 
 import { get, submit } from "../../shared/api.js";
-import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/controls.js";
 import { NEW_DASHBOARD } from "../../shared/dashboard_documents.js";
 import { getDefaultSize, PANELS_MAX, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { settle, useRequest } from "../../shared/hooks.js";
 import { html, useState } from "../../shared/preact.js";
 import { getDashboardUrl } from "../../shared/url.js";
+import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/widgets.js";
 
 /**
  * @param {Api.Panel} panel

@@ -1,9 +1,9 @@
 // A cell of a query's result that has an array or bytes. A picture or an array opens in a dialog.
 
-import { Button, Dialog } from "../../shared/controls.js";
 import { describeValue, isPicture, Picture, ValueDownload, ValueView } from "../../shared/large_values.js";
 import { html, useState } from "../../shared/preact.js";
 import { safeText } from "../../shared/text.js";
+import { Button, Dialog } from "../../shared/widgets.js";
 
 const THUMBNAIL_PIXELS = 48;
 

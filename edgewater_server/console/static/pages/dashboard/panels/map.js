@@ -1,10 +1,10 @@
 // The panel with the devices' positions, alarms and tracks.
 
-import { Button } from "../../../shared/controls.js";
 import { swatch } from "../../../shared/plot.js";
 import { html, useLayoutEffect, useRef, useState } from "../../../shared/preact.js";
 import { useIsEditor } from "../../../shared/status.js";
 import { Age, deviceLink, severityMark, soft } from "../../../shared/text.js";
+import { Button } from "../../../shared/widgets.js";
 import { Body, emptyNote } from "./body.js";
 import { hasEnded } from "./dates.js";
 import { LeafletMap, leafletLoaded, TILES } from "./leaflet_map.js";

@@ -1,8 +1,8 @@
 // The way to the devices that a panel has left out. The choice is kept in the URL, and applies to all panels.
 
-import { Button } from "../../../shared/controls.js";
 import { html } from "../../../shared/preact.js";
 import { changeUrl } from "../../../shared/url.js";
+import { Button } from "../../../shared/widgets.js";
 
 export const ROWS_MAX = 200;
 

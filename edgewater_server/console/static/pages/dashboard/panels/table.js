@@ -1,12 +1,12 @@
 // The panel with a job's rows. The server sorts them, because the page has only the first. The URL holds the order.
 
-import { Button, handleValue } from "../../../shared/controls.js";
 import { formatValue } from "../../../shared/numbers.js";
 import { html } from "../../../shared/preact.js";
 import { loadStyles } from "../../../shared/styles.js";
 import { Table } from "../../../shared/table.js";
 import { deviceLink, mark, onPhone, safeText } from "../../../shared/text.js";
 import { changeUrl, useUrlParams } from "../../../shared/url.js";
+import { Button, handleValue } from "../../../shared/widgets.js";
 import { Body, emptyNote } from "./body.js";
 import { chooseFormat } from "./table_cells.js";
 
