@@ -10,10 +10,10 @@ import { loadStyles } from "../../shared/styles.js";
 import { safeText } from "../../shared/text.js";
 import { Button, ErrorNotice, handleValue, Warnings } from "../../shared/widgets.js";
 import { ArrangeBar, EditablePanel } from "./arranging.js";
-import { useView, ViewControls } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { PanelForm } from "./panel_form.js";
 import { SharingChoice } from "./sharing_choice.js";
+import { useView, ViewPickers } from "./toolbar.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { PanelActions } from "./arranging.js" */
@@ -266,7 +266,7 @@ export function Editor({ original, onFinish }) {
         <//>
       </div>
     </div>
-    ${answer && html`<${ViewControls} answer=${answer} range=${view.range} usualLength=${usualLength} isEditing />`}
+    ${answer && html`<${ViewPickers} answer=${answer} range=${view.range} usualLength=${usualLength} isEditing />`}
     <p class="soft">Select a panel to move or resize it. The dashboard opens on this time range and these devices.</p>
     <${SharingChoice} dashboard=${dashboard} onChange=${setShared} />
     ${refusal && html`<${Refusal} error=${refusal} onSaveCopy=${saveCopy} onDiscard=${() => finish()} />`}

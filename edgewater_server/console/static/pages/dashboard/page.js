@@ -13,10 +13,10 @@ import { safeText } from "../../shared/text.js";
 import { RANGE_KEYS } from "../../shared/time_range.js";
 import { changeUrl, useUrlParams } from "../../shared/url.js";
 import { Button, ErrorNotice, Warnings } from "../../shared/widgets.js";
-import { describeSelection, SELECTION_KEYS, ShareDialog, useView, ViewControls } from "./controls.js";
 import { useBoard } from "./data.js";
 import { DelayBanner, WallStatus } from "./freshness.js";
 import { Panel } from "./panel.js";
+import { describeSelection, SELECTION_KEYS, ShareDialog, useView, ViewPickers } from "./toolbar.js";
 
 /** @import { TimeRange } from "../../shared/time_range.js" */
 /** @import { View } from "./data.js" */
@@ -157,7 +157,7 @@ function Viewer({ id, wasEdited, editorError, onEdit }) {
     </div>
     ${editorError && !isWall && html`<${EditorFailure} error=${editorError} />`}
     <${DelayBanner} board=${board} />
-    ${!isWall && html`<${ViewControls} answer=${answer} range=${range} usualLength=${dashboard.last_s} />`}
+    ${!isWall && html`<${ViewPickers} answer=${answer} range=${range} usualLength=${dashboard.last_s} />`}
     <${Warnings} sentences=${[note, error && !isWall && `${NOT_UPDATED} ${error.message}`].filter(Boolean)} />
     <${Grid} panels=${dashboard.panels} board=${board} isWall=${isWall} />
   `;

@@ -4,12 +4,12 @@ import { getDefaultSize, SQL_VIEWS } from "../../shared/dashboard_editing.js";
 import { html, useState } from "../../shared/preact.js";
 import { Button, Choice, Dialog, ErrorNotice, Field, handleSubmit, handleValue } from "../../shared/widgets.js";
 import { ControlFields } from "./control_fields.js";
-import { DevicePicker } from "./controls.js";
 import { toDraftSource, useBoard } from "./data.js";
 import { MapFields } from "./map_fields.js";
 import { Panel } from "./panel.js";
 import { emptyNote } from "./panels/body.js";
 import { ReadingFields } from "./reading_fields.js";
+import { DevicePicker } from "./toolbar.js";
 
 /** @import { Selection, View } from "./data.js" */
 /** @typedef {Required<Omit<Api.Panel, "width" | "height" | "reading" | "columns">>} Fields Those of all kinds. */

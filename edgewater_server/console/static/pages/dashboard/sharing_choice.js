@@ -3,7 +3,7 @@
 import { getPanelTitle } from "../../shared/dashboard_documents.js";
 import { html } from "../../shared/preact.js";
 import { joinWith, safeText } from "../../shared/text.js";
-import { SharedTables } from "./controls.js";
+import { SharedTables } from "./toolbar.js";
 
 /**
  * @param {string} introduction

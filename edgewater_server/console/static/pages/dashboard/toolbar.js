@@ -1,4 +1,4 @@
-// The controls that choose what a dashboard shows, and the dialog that shares it.
+// The pickers that choose what a dashboard shows, and the dialog that shares it.
 
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
@@ -89,7 +89,7 @@ export function DevicePicker({ id, text, noneText, answer, onChoose }) {
 }
 
 /** @param {{ answer: Api.DashboardData, range: TimeRange, usualLength: number, isEditing?: boolean }} props */
-export function ViewControls({ answer, range, usualLength, isEditing }) {
+export function ViewPickers({ answer, range, usualLength, isEditing }) {
   return html`
     <div class="bar" id="controls">
       <${RangePicker} range=${range} usualLength=${usualLength} offersDates=${!isEditing} />
