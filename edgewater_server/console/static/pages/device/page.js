@@ -3,7 +3,7 @@
 import { get } from "../../shared/api.js";
 import { isLimited } from "../../shared/audience.js";
 import { usePageTitle, useRequest } from "../../shared/hooks.js";
-import { LazyActuators } from "../../shared/lazy_actuators.js";
+import { LazyControlList } from "../../shared/lazy_control_list.js";
 import { countOf, formatDuration, formatFixed } from "../../shared/numbers.js";
 import { showPage } from "../../shared/page.js";
 import { html } from "../../shared/preact.js";
@@ -158,7 +158,7 @@ function Deployments({ data, error }) {
 function Controls({ targets }) {
   return (
     targets.length > 0 &&
-    html`<section id="controls"><h2>Controls</h2><${LazyActuators} targets=${targets} /></section>`
+    html`<section id="controls"><h2>Controls</h2><${LazyControlList} targets=${targets} /></section>`
   );
 }
 

@@ -20,7 +20,7 @@ const FRESH_S = 10;
 const ACCEPTED_SHOWN_S = 10;
 const OUT_OF_DATE = "This tap was not sent.";
 
-await loadStyles(new URL("../styles/actuators.css", import.meta.url));
+await loadStyles(new URL("../styles/control_list.css", import.meta.url));
 
 /**
  * A phone's steady clock stops while it sleeps, and its wall clock can be set back, so both must agree.
@@ -168,7 +168,7 @@ function Actuator({ control, label, shown, isLost, refresh }) {
 }
 
 /** @param {{ targets: Api.ControlTarget[] }} props */
-export function Actuators({ targets }) {
+export function ControlList({ targets }) {
   const { shown, error, refresh } = useControls(targets);
   if (!shown) {
     return html`<p class=${error ? "bad" : "soft"}>${error?.message ?? "Loading…"}</p>`;
@@ -179,5 +179,5 @@ export function Actuators({ targets }) {
     return control && html`<${Actuator} key="${name} ${device}" ...${props} />`;
   });
   const stopped = html`<p class="warn">${mark("warn")}The server is not operating its controls now.</p>`;
-  return html`${!shown.answer.is_operated && stopped}<ul class="actuators">${items}</ul>`;
+  return html`${!shown.answer.is_operated && stopped}<ul class="control-list">${items}</ul>`;
 }

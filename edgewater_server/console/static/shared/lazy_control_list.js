@@ -5,7 +5,7 @@ import { html } from "./preact.js";
 import { ErrorNotice } from "./widgets.js";
 
 /** @param {{ targets: Api.ControlTarget[] }} props */
-export function LazyActuators(props) {
-  const { data, error } = useRequest(() => import("./actuators.js"), []);
-  return data ? html`<${data.Actuators} ...${props} />` : html`<${ErrorNotice} error=${error} />`;
+export function LazyControlList(props) {
+  const { data, error } = useRequest(() => import("./control_list.js"), []);
+  return data ? html`<${data.ControlList} ...${props} />` : html`<${ErrorNotice} error=${error} />`;
 }
