@@ -52,7 +52,7 @@ from benchmarks.support.memory_limit import MemoryGroup, limit_memory
 from edgewater.errors import EdgewaterError
 from edgewater.status.status_file import read_status
 from edgewater.system.processes.own_command import edgewater_command
-from edgewater_server.site.data_directory import DirectoryLock, find_free_ports
+from edgewater_server.stack_files.data_directory import DirectoryLock, find_free_ports
 from tests.support.wait import DEADLINE_S, until
 
 LEVEL_SHARE_PER_HOUR = 0.03

@@ -23,7 +23,7 @@ from urllib.parse import urlencode
 
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 from tests.support.processes import edgewater
 from tests.support.services.browser import Browser

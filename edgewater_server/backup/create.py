@@ -25,9 +25,9 @@ from edgewater.system.files.durable_copies import copy_database, copy_file, is_d
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater_server.log_server.backup import copy_log
-from edgewater_server.site.data_directory import find_lock_holder
-from edgewater_server.site.data_folder import BEFORE_MIGRATION
-from edgewater_server.site.manifest import (
+from edgewater_server.stack_files.data_directory import find_lock_holder
+from edgewater_server.stack_files.data_folder import BEFORE_MIGRATION
+from edgewater_server.stack_files.manifest import (
     FORMAT,
     MANIFEST,
     VERSION,

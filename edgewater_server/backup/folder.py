@@ -26,7 +26,7 @@ import msgspec
 from edgewater.errors import EdgewaterError
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import sync_folder
-from edgewater_server.site.manifest import MANIFEST, Manifest, read_manifest
+from edgewater_server.stack_files.manifest import MANIFEST, Manifest, read_manifest
 from lake.commits import open_commits
 from lake.stores.object_store_url import is_url
 

@@ -18,7 +18,7 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_copies import copy_file
 from edgewater.text.plurals import count_of
 from edgewater_server.mqtt_broker.journal import JournalContent, encode_state, read_journal
-from edgewater_server.site.data_directory import find_lock_holder
+from edgewater_server.stack_files.data_directory import find_lock_holder
 from stream_jobs.mappings.outbox.files import OUTBOX_FILES
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JOURNAL_SUFFIX, list_journals
 

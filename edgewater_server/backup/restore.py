@@ -26,10 +26,10 @@ from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater.system.shared_files.restored_sessions import write_restored_epochs
 from edgewater_server.alarms.controls.tables import mark_restored as mark_lake_restored
 from edgewater_server.controller.store import mark_restored
-from edgewater_server.site.data_directory import RESTORING, DirectoryLock
-from edgewater_server.site.data_folder import ignore_data_in_git, list_spool_epochs
-from edgewater_server.site.manifest import FileEntry, Manifest, read_manifest, verify_backup
 from edgewater_server.stack.last_run import LastRun
+from edgewater_server.stack_files.data_directory import RESTORING, DirectoryLock
+from edgewater_server.stack_files.data_folder import ignore_data_in_git, list_spool_epochs
+from edgewater_server.stack_files.manifest import FileEntry, Manifest, read_manifest, verify_backup
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
 from lake.stores.object_store_url import is_url

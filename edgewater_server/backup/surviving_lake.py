@@ -18,8 +18,8 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.text.plurals import count_of
 from edgewater_server.mqtt_broker.journal import encode_state, read_journal
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.manifest import Manifest
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.manifest import Manifest
 from lake.commits import Commits, open_commits
 from lake.stores.object_store_url import is_url
 from lake.tables.sql_quoting import quote_identifier

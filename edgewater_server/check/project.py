@@ -18,10 +18,10 @@ from edgewater.protocol.names import check_device
 from edgewater.settings.project import find_settings_file, read_project_files, read_project_timezone
 from edgewater.settings.unmatched_names import RETENTION_SETTING
 from edgewater.text.durations import collect_duration_warnings
-from edgewater_server.site.cluster_mappings import check_cluster_mappings
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.settings_check import add_location
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files
+from edgewater_server.stack_files.cluster_mappings import check_cluster_mappings
+from edgewater_server.stack_files.configuration import StackConfig
 from lake.commits import open_commits
 from lake.names.checker import check_names, find_literal_patterns
 from lake.names.references import Reference, list_retention_references

@@ -25,9 +25,9 @@ from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.log_server.settings import check_settings as check_log_settings
 from edgewater_server.mqtt_broker.acl import parse_grants
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.absent_secrets import find_absent_secrets, is_special_file
 from edgewater_server.stack.settings_check import add_location, errors_in_section, load_sections
+from edgewater_server.stack_files.configuration import StackConfig
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.definition.rules import Mapping

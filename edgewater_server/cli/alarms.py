@@ -17,7 +17,7 @@ from edgewater.settings.project import SETTINGS_FILE, find_settings_file
 from edgewater.text.durations import parse_duration_seconds
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 from edgewater_server.status.topic_source import find_cluster, find_cluster_log, follow_cluster
 from lake.query.connection_cache import start_closing_idle_databases

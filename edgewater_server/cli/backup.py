@@ -11,7 +11,7 @@ from edgewater.errors import StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.error_messages import make_printable
 from edgewater.text.plurals import count_of
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 __all__ = ["add_backup_command", "add_restore_command"]
 
@@ -107,7 +107,7 @@ def _warn(text: str) -> None:
 
 def _back_up(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.create import back_up, delete_older_backups
-    from edgewater_server.site.data_directory import check_not_restoring
+    from edgewater_server.stack_files.data_directory import check_not_restoring
     from edgewater_server.status.reader import get_lake_location
     from stream_jobs.cluster.hosts import read_cluster, require_first_host
 
@@ -141,7 +141,7 @@ def _check_data_folder(directory: Path) -> None:
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    from edgewater_server.site.manifest import verify_backup
+    from edgewater_server.stack_files.manifest import verify_backup
 
     if arguments.keep:
         raise StopError("--verify deletes nothing; leave out --keep")

@@ -27,8 +27,8 @@ from edgewater_server.console_users import (
     set_limit,
     set_password,
 )
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
-from edgewater_server.site.data_folder import ignore_data_in_git
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_folder import ignore_data_in_git
 from edgewater_server.status.topic_source import find_cluster, follow_cluster
 from stream_jobs.shared_status.sharing import share_status
 

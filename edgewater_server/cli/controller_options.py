@@ -13,7 +13,7 @@ from edgewater.cli.parser import make_duration_type
 from edgewater.errors import StopError
 from edgewater.text.escaping import escape_text
 from edgewater.text.tables import align_columns
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
     from edgewater_server.controller.client import ControllerClient

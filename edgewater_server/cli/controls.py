@@ -14,7 +14,7 @@ import msgspec
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.text.escaping import escape_text
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
 if TYPE_CHECKING:

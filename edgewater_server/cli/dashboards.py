@@ -10,7 +10,7 @@ from pathlib import Path
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater_server.cli.device_registry import add_subcommand
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
 __all__ = ["add_dashboards_commands"]

@@ -21,7 +21,7 @@ from edgewater_server.cli.device_lifecycle import add_lifecycle_commands
 from edgewater_server.cli.device_registry import add_registry_commands, add_subcommand
 from edgewater_server.cli.device_removal import add_removal_commands
 from edgewater_server.cli.gateway import add_support_command
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.topic_source import add_cluster_options, follow_cluster, resolve_cluster
 from lake.devices.expectation import is_retired
 from lake.devices.selector import SELECTOR_HELP, parse_selector

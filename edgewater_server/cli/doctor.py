@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.text.escaping import escape_text
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.report_types import WarningEntry
 
 if TYPE_CHECKING:

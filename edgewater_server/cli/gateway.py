@@ -17,7 +17,7 @@ from edgewater.protocol.names import check_device
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import escape_text
 from edgewater_server.gateway.settings import GatewaySettings
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 __all__ = [
     "add_gateway_command",

@@ -32,7 +32,7 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 from edgewater_server.kafka.nodes import KafkaSettings
-from edgewater_server.site.data_directory import find_lock_holder
+from edgewater_server.stack_files.data_directory import find_lock_holder
 from edgewater_server.status.kafka_report_types import ClusterReport
 from stream_jobs.kafka_connection import KafkaConnection
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import RetryError, StopError, quote_value
 from edgewater.protocol.names import check_device
 from edgewater_server.cli.gateway import add_gateway_options, fetch_from_gateway, format_local_time
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
     from edgewater_server.status.service_logs import ServiceLogLine

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.system.error_messages import make_printable
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT, DirectoryLock
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT, DirectoryLock
 
 __all__ = ["add_repair_command"]
 

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from edgewater.errors import StopError, quote_value
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.reader import LakeStatsReader, get_lake_location, observe_stack
 from edgewater_server.status.report import build_status_report

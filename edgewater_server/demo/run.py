@@ -28,8 +28,8 @@ from edgewater.status.decoding import load_status
 from edgewater.status.jobs import WorkerStatus
 from edgewater.system.operating_system import IS_MACOS
 from edgewater.system.processes.stop_signals import accept_interrupt
-from edgewater_server.site.data_folder import ignore_data_in_git
 from edgewater_server.stack.stack import Stack
+from edgewater_server.stack_files.data_folder import ignore_data_in_git
 from lake.output.terminal_plots import render_column_chart
 from lake.stores.paths import IDENTITY
 

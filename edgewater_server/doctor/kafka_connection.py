@@ -16,7 +16,7 @@ from edgewater.settings.sections import import_settings_class
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.doctor_findings import Finding
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.kafka_connection import KafkaConnection, format_unreported_warning, load_log_connection
 
 __all__ = ["check_kafka", "check_log"]

@@ -22,7 +22,7 @@ from edgewater.protocol.topics import DESIRED_TOPIC_PREFIX, REPORTED_TOPIC_PREFI
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater.text.doctor_findings import Finding
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.probe import MqttProbe

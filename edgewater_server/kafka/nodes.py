@@ -41,7 +41,7 @@ from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY
 from edgewater.tls.service_context import verify_server_identity
-from edgewater_server.site.data_directory import DirectoryLock, find_free_ports
+from edgewater_server.stack_files.data_directory import DirectoryLock, find_free_ports
 from edgewater_server.supervisor import Service, Supervisor
 
 from .class_data_archive import ensure_class_archive, java_options_to_use_archive, java_options_to_write_archive

@@ -16,10 +16,10 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.status.jobs import WorkerStatus
-from edgewater_server.site.configuration import as_environment
 from edgewater_server.stack.settings_check import check_bucket, check_external_log
 from edgewater_server.stack.stack import START_TIMEOUT_S, Stack
 from edgewater_server.stack.up_options import name_job_workers
+from edgewater_server.stack_files.configuration import as_environment
 from lake.commits import Commits, open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG
 from lake.stores.object_store_url import is_url

@@ -19,9 +19,6 @@ from edgewater.status.status_file import StatusFile
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.text.plurals import count_of
 from edgewater_server.backup.restore import upload_lake
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_folder import BEFORE_MIGRATION, ignore_data_in_git
-from edgewater_server.site.manifest import format_problems, list_contents
 from edgewater_server.stack.kept_versions import KeptVersions
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.migration_check import (
@@ -32,6 +29,9 @@ from edgewater_server.stack.migration_check import (
 )
 from edgewater_server.stack.settings_check import load_sections
 from edgewater_server.stack.up_options import UpOptions, classify_files
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.data_folder import BEFORE_MIGRATION, ignore_data_in_git
+from edgewater_server.stack_files.manifest import format_problems, list_contents
 from lake.backup import EarlierCopy, find_damage
 from lake.commits import open_commits
 from lake.stores.location import has_lake

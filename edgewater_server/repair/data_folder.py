@@ -15,7 +15,7 @@ from edgewater.system.files.durable_copies import compute_checksum
 from edgewater_server.controller import store as controller_store
 from edgewater_server.log_server.catalog import TopicCatalog, is_catalog_lost
 from edgewater_server.log_server.store import lock_directory
-from edgewater_server.site.manifest import read_manifest
+from edgewater_server.stack_files.manifest import read_manifest
 from lake.commits import open_commits
 
 from .file_checks import MISSING, DamagedFile, FileChecks

@@ -14,11 +14,11 @@ from edgewater.settings.loading import load_settings
 from edgewater.status.base import Status
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.controller.settings import PORT, ControllerSettings
-from edgewater_server.site.configuration import as_environment
-from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.stack import Stack, StackAddresses
+from edgewater_server.stack_files.configuration import as_environment
+from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import Service, Supervisor
 
 __all__ = ["start_controller", "wait_for_controller"]

@@ -14,10 +14,10 @@ from edgewater.system.network.listen_addresses import client_host, format_host_p
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.gateway.call_rules import read_call_rules
 from edgewater_server.gateway.settings import PORT, GatewaySettings
-from edgewater_server.site.configuration import as_environment
-from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack, StackAddresses
+from edgewater_server.stack_files.configuration import as_environment
+from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import Service
 
 __all__ = ["start_gateway"]

@@ -22,7 +22,7 @@ from edgewater.status.notices import Notice
 from edgewater.status.services import UpStatus
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.text.escaping import escape_text
-from edgewater_server.site.data_folder import BEFORE_MIGRATION
+from edgewater_server.stack_files.data_folder import BEFORE_MIGRATION
 from lake.stores.location import LAKE_SUBFOLDER
 from lake.stores.object_store_url import is_url
 

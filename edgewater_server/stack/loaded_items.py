@@ -13,7 +13,7 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater.status.agent import AgentStatus
 from edgewater.status.jobs import WorkerStatus
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.supervisor import SLOW_START_NOTICE_S, Supervisor
 
 __all__ = ["check_functions_loaded", "list_loaded_items", "wait_for_functions"]

@@ -11,7 +11,7 @@ from edgewater.protocol.mqtt_url import parse_broker_urls
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.last_good_files import locate
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.mappings.stack_journal import is_same_broker
 
 __all__ = ["MappedTopics"]

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from edgewater.system.network.name_claims import claim_name
-from edgewater_server.site.data_directory import check_port, find_free_ports
+from edgewater_server.stack_files.data_directory import check_port, find_free_ports
 
 __all__ = ["PortReservations"]
 

@@ -29,8 +29,8 @@ from edgewater_server.ca.sensor_passwords import PASSWORDS
 from edgewater_server.ca.settings import CaSettings
 from edgewater_server.controller.client import IDENTITIES
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import SavedPorts
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import Service
 
 from .stack import START_TIMEOUT_S, Stack

@@ -23,7 +23,7 @@ from edgewater.settings.sections import has_variable_location, import_settings_c
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.console.access.proxy import parse_proxy_config
 from edgewater_server.console.map_tiles import parse_map_tiles
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from lake.compaction.retention_policy import parse_retention
 
 __all__ = ["add_location", "check_bucket", "check_external_log", "errors_in_section", "load_sections"]

@@ -13,7 +13,7 @@ from edgewater.errors import StopError
 from edgewater.scripts.includes import read_local_modules
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files.last_good_files import reading_copies, version_of
-from edgewater_server.site.configuration import ALARM_SETTINGS, ALARM_TABLES
+from edgewater_server.stack_files.configuration import ALARM_SETTINGS, ALARM_TABLES
 from edgewater_server.supervisor import Supervisor
 
 from .kept_versions import SETTINGS

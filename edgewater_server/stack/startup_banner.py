@@ -13,8 +13,8 @@ from edgewater.protocol.mqtt_url import MqttAddress
 from edgewater.system.network.listen_addresses import client_host, is_loopback
 from edgewater.text.escaping import escape_text
 from edgewater_server.ca.install_line import introduce_install_line
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 from .stack import StackAddresses
 

@@ -30,7 +30,7 @@ from edgewater.settings.project import (
 from edgewater.settings.toml_file import TomlFile
 from edgewater.status.service_environment import LOG_FORMAT_VARIABLE
 from edgewater.system.shared_files.last_good_files import reading_copies
-from edgewater_server.site.data_directory import DirectoryLock
+from edgewater_server.stack_files.data_directory import DirectoryLock
 from stream_jobs.jobs.file_detection import detect_file_kinds
 
 from .boot_plan import BootPlan, StandIn

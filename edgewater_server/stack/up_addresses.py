@@ -6,8 +6,8 @@ from edgewater.errors import StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.system.processes.container import is_container
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import SavedPorts, check_port, choose_port
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.data_directory import SavedPorts, check_port, choose_port
 
 from .port_reservations import PortReservations
 

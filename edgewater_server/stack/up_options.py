@@ -10,7 +10,7 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 from edgewater.settings.project import find_settings_file, read_project_files
-from edgewater_server.site.data_directory import DIRECTORY_DEFAULT
+from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from stream_jobs.cluster.hosts import FIRST_HOST, read_host_name
 from stream_jobs.jobs.file_detection import detect_file_kinds, parse_source
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from edgewater.system.network.name_claims import claim_name
-from edgewater_server.site.data_directory import check_port
+from edgewater_server.stack_files.data_directory import check_port
 
 __all__ = ["DEFAULT_PORTS", "block_ports", "free_port", "listens"]
 

@@ -29,7 +29,7 @@ from edgewater_server.alarms.definition.config_types import Receiver, sanitize_f
 from edgewater_server.alarms.definition.controls import Control, ControlValue
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.gateway.call_rules import CallRule, find_call_rule
-from edgewater_server.site.configuration import StackConfig
+from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.mqtt_client.host_brokers import list_brokers
 
 from .publisher import BrokerPublisher, Command

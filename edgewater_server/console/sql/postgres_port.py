@@ -19,7 +19,7 @@ from edgewater_server.console_users import ConsoleUser, ConsoleUsers
 from edgewater_server.listener import open_listener
 from edgewater_server.postgres.server import PostgresServer
 from edgewater_server.postgres.session_settings import Dialect
-from edgewater_server.site.data_directory import check_port
+from edgewater_server.stack_files.data_directory import check_port
 
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -13,11 +13,11 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater.tls.certificate_names import MQTT_SERVICE
 from edgewater.tls.service_context import get_service_context
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.data_directory import check_port
 from edgewater_server.stack.absent_secrets import find_absent_secrets
 from edgewater_server.stack.settings_check import check_bucket, check_external_log
 from edgewater_server.stack.stack import Stack
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.data_directory import check_port
 from lake.stores.object_store_url import is_url
 from stream_jobs.cluster.hosts import Cluster
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER

@@ -13,7 +13,6 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack import console_service
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.controller_service import start_controller
@@ -27,6 +26,7 @@ from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.stack.up_addresses import PortChooser, choose_hosts, get_requested_port
 from edgewater_server.stack.up_options import UpOptions
 from edgewater_server.stack.up_output import UpOutput
+from edgewater_server.stack_files.data_directory import SavedPorts
 from lake.stores.location import find_lake_of
 from lake.stores.object_store_url import is_url
 from stream_jobs.cluster.hosts import read_cluster

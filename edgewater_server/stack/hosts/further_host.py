@@ -19,8 +19,6 @@ from edgewater.settings.loading import load_settings
 from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import Address, is_loopback
 from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.site.cluster_mappings import check_cluster_mappings
-from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.gateway_service import start_gateway
@@ -29,6 +27,8 @@ from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.stack.up_addresses import ALL_INTERFACES, PortChooser, choose_hosts, get_requested_port
 from edgewater_server.stack.up_options import UpOptions
 from edgewater_server.stack.up_output import UpOutput
+from edgewater_server.stack_files.cluster_mappings import check_cluster_mappings
+from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import block_interrupts
 from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 

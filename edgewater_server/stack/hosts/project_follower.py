@@ -19,10 +19,10 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.project import read_project_timezone
 from edgewater.system.shared_files.last_good_files import reading_copies
 from edgewater_server.alarms.definition.rule_digests import compute_rule_digests
-from edgewater_server.site.configuration import ALARM_SETTINGS
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import Program, Version, parse_tables
+from edgewater_server.stack_files.configuration import ALARM_SETTINGS
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.cluster import digests
 from stream_jobs.cluster.digests import SETTINGS, ProjectDigests, compute_digest, remove_passwords

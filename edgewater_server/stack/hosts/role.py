@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from edgewater.status.services import HostSyncEntry
-from edgewater_server.site.data_directory import SavedPorts
 from edgewater_server.stack.stack import StackAddresses
+from edgewater_server.stack_files.data_directory import SavedPorts
 
 __all__ = ["BrokerPorts", "HostRole", "RoleLines"]
 

@@ -4,7 +4,7 @@ import socket
 import subprocess
 import sys
 
-from edgewater_server.site.data_directory import check_port
+from edgewater_server.stack_files.data_directory import check_port
 from tests.support import ports
 from tests.support.processes import ROOT
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.backup.folder import backups_in
-from edgewater_server.site.manifest import read_manifest
+from edgewater_server.stack_files.manifest import read_manifest
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.fleet import fleet_under_up

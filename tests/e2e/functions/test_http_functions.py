@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from edgewater_server.site.data_directory import find_free_ports
+from edgewater_server.stack_files.data_directory import find_free_ports
 from tests.support.ports import free_port
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.http import HttpCaller, call

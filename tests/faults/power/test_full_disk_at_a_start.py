@@ -9,8 +9,8 @@ import pytest
 from edgewater.status.brokers import LogStatus
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from tests.support.faults.chaos_disk import full_disk, small_disk

@@ -26,7 +26,7 @@ from edgewater.errors import StopError
 from edgewater_server.alarms.controls.tables import CONTROLS, TargetRecord, build_control_rows, read_restore_mark
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.backup.restore import _record_gap
-from edgewater_server.site.manifest import read_manifest, write_manifest
+from edgewater_server.stack_files.manifest import read_manifest, write_manifest
 from lake.backup import PinnedLake
 from lake.commits import open_commits
 from tests.support.data.backups import (

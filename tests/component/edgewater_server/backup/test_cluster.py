@@ -22,12 +22,12 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.mqtt_broker.journal import Journal, JournalState, read_journal
 from edgewater_server.mqtt_broker.wire.incoming import Message
-from edgewater_server.site.configuration import StackConfig
-from edgewater_server.site.manifest import MANIFEST, read_manifest, write_manifest
 from edgewater_server.stack.hosts import checks
 from edgewater_server.stack.hosts.replacement import check_generation
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.stack import Stack
+from edgewater_server.stack_files.configuration import StackConfig
+from edgewater_server.stack_files.manifest import MANIFEST, read_manifest, write_manifest
 from lake.commits import open_commits
 from lake.snapshots.progress import ProgressStore
 from lake.stores import object_store

@@ -21,7 +21,7 @@ from edgewater.errors import StopError
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.backup.folder import StackIdentity, working_folder
-from edgewater_server.site.data_directory import DirectoryLock
+from edgewater_server.stack_files.data_directory import DirectoryLock
 from tests.support.data.backups import (
     COPIES,
     DATA,

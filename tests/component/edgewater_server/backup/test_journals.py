@@ -10,7 +10,7 @@ from edgewater_server.backup import create, journals
 from edgewater_server.mqtt_broker.journal import Journal, JournalState, read_journal
 from edgewater_server.mqtt_broker.retained_file import save_retained
 from edgewater_server.mqtt_broker.wire.incoming import Message
-from edgewater_server.site.data_directory import DirectoryLock
+from edgewater_server.stack_files.data_directory import DirectoryLock
 from stream_jobs.mappings.outbox.files import OutboxFiles
 from tests.support.data.backups import make_stack
 

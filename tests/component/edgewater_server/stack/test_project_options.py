@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files, reread_project
+from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.supervisor import Service, Supervisor
 from tests.support.wait import until
 

@@ -20,7 +20,6 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.backoff import Backoff
 from edgewater.system.processes.process_state import read_process_start
-from edgewater_server.site.previous_run import read_origin
 from edgewater_server.stack.boot_plan import list_unit_notices
 from edgewater_server.stack.kept_versions import KEPT_FILE, SETTINGS, KeptVersions
 from edgewater_server.stack.last_run import LastRun
@@ -30,6 +29,7 @@ from edgewater_server.stack.stand_ins import try_resume_retention
 from edgewater_server.stack.unattended import run_unattended
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.watched_files import Program, Version, read_program
+from edgewater_server.stack_files.previous_run import read_origin
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.stack_start import StackStart
 from tests.support.wait import until

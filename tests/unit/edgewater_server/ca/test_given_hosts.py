@@ -13,8 +13,8 @@ from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.given_hosts import GIVEN_HOSTS_MAX
 from edgewater_server.ca.server_certificate import CaServerCertificate
 from edgewater_server.ca.x509 import parse_certificate
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack_files.configuration import StackConfig
 
 
 def _read_hosts(folder: Path) -> set[str]:

@@ -14,8 +14,8 @@ from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.service_context import verify_server_identity
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.console.access.remote_access import RemoteAccess
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
+from edgewater_server.stack_files.configuration import StackConfig
 from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority
 
 

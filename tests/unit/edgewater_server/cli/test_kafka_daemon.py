@@ -17,12 +17,12 @@ from edgewater.status.status_file import StatusFile
 from edgewater_server.cli.brokers import add_kafka_commands
 from edgewater_server.cli.kafka_daemon import read_cluster_status, start_cluster, stop_cluster
 from edgewater_server.kafka.nodes import KafkaSettings
-from edgewater_server.site.data_directory import find_lock_holder
+from edgewater_server.stack_files.data_directory import find_lock_holder
 from tests.support.wait import DEADLINE_S, until
 
 FAKE_DAEMON = """
 import signal, sys, time
-from edgewater_server.site.data_directory import DirectoryLock
+from edgewater_server.stack_files.data_directory import DirectoryLock
 from edgewater.status.status_file import StatusFile
 from edgewater.status.brokers import KafkaStatus
 from pathlib import Path

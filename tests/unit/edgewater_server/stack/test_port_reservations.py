@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from edgewater_server.site.data_directory import _RANDOM_PORT_RANGE
 from edgewater_server.stack.port_reservations import PortReservations
 from edgewater_server.stack.stack import Stack
+from edgewater_server.stack_files.data_directory import _RANDOM_PORT_RANGE
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract Unix sockets")

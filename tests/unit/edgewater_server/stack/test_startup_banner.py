@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.stack import StackAddresses
 from edgewater_server.stack.startup_banner import format_banner
+from edgewater_server.stack_files.configuration import StackConfig
 
 HERE = StackAddresses("mqtt://127.0.0.1:1884", 1884, "127.0.0.1:9092", "data/lake")
 PLAIN = {

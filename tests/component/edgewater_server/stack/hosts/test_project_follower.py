@@ -18,11 +18,11 @@ from edgewater.errors import FencedError, RetryError
 from edgewater.status.jobs import WorkerStatus
 from edgewater.system.shared_files import last_good_files
 from edgewater_server.alarms.standby.links import AlarmLinks
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.hosts.project_follower import ProjectFollower
 from edgewater_server.stack.job_processes import JobProcesses
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, read_program
+from edgewater_server.stack_files.configuration import StackConfig
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
 from lake.refresh import catalog_change

@@ -17,7 +17,7 @@ from edge_agent.functions.wsgi.http_ports import (
     open_listening_socket,
 )
 from edgewater.errors import SettingsError, StopError
-from edgewater_server.site.data_directory import find_free_ports
+from edgewater_server.stack_files.data_directory import find_free_ports
 
 
 class TestListening:

@@ -10,11 +10,11 @@ from edgewater.errors import RejectError, SettingsError
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.check.alarms import check_alarms
-from edgewater_server.site.configuration import StackConfig
 from edgewater_server.stack.absent_secrets import find_absent_secrets
 from edgewater_server.stack.hosts.project_follower import compute_project_digests
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program
+from edgewater_server.stack_files.configuration import StackConfig
 from lake.views.inheritance import inherit_values
 from stream_jobs.cluster.digests import ALARMS, SETTINGS, compute_digest
 

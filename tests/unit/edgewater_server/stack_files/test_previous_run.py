@@ -18,8 +18,8 @@ from edgewater.status.base import Status
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.processes.process_state import read_process_start
-from edgewater_server.site import previous_run
-from edgewater_server.site.previous_run import clean_up_previous_run, read_origin
+from edgewater_server.stack_files import previous_run
+from edgewater_server.stack_files.previous_run import clean_up_previous_run, read_origin
 from tests.support.wait import DEADLINE_S
 
 ENDED_PID = 2**22 + 1

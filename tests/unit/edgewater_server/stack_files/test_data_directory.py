@@ -16,7 +16,7 @@ from edgewater.errors import StopError
 from edgewater.status.base import Status
 from edgewater.status.status_file import StatusFile
 from edgewater.system.processes.process_state import is_alive, memory_bytes
-from edgewater_server.site.data_directory import (
+from edgewater_server.stack_files.data_directory import (
     DirectoryLock,
     check_port,
     choose_port,
