@@ -125,7 +125,7 @@ class GroupOwnership:
         member = self._member
         if member is None or (latest := member.latest) is None:
             return b""
-        return latest[1]
+        return latest.data
 
     def _measure_failures(self) -> dict[str, float]:
         if self._links is None:
@@ -168,10 +168,10 @@ class GroupOwnership:
             if has_waited and self._is_first_host:
                 self.problem = str(member.failure)
         elif (latest := member.latest) is not None:
-            self._check_admission(latest[1])
-            if latest[1] != self._assignment:
-                self.displaces_owner = latest[1] == _OWNER and not (self._assignment or self.problem)
-            self._assignment = latest[1]
+            self._check_admission(latest.data)
+            if latest.data != self._assignment:
+                self.displaces_owner = latest.data == _OWNER and not (self._assignment or self.problem)
+            self._assignment = latest.data
             self.problem = ""
         elif self._may_start_alone and not self.problem and time.monotonic() > self._joined_s + JOIN_TIMEOUT_S:
             self.problem = f"the log at {self._connection.bootstrap_servers} has not let it join group {ALARMS_GROUP}"

@@ -26,6 +26,7 @@ from edgewater_server.alarms.controls import demands, live_devices, loop, report
 from edgewater_server.alarms.controls.tables import CONTROL_REQUESTS, CONTROLS, ControlRequest, build_request_rows
 from edgewater_server.alarms.controls.views import ControlView, list_controls
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.occurrence import AlarmKey
 from edgewater_server.alarms.thresholds.values import Arrival, ValueSource
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.observation import StackObservation
@@ -52,7 +53,7 @@ class _Lake:
     reports: dict[tuple[tuple[str, str], bool], Any] = field(default_factory=dict)
     """The newest timely reading of each series, and the newest late one."""
     retired: frozenset[str] = frozenset()
-    holding: frozenset[tuple[str, str, str, str]] = frozenset()
+    holding: frozenset[AlarmKey] = frozenset()
     state: dict[tuple[str, str], dict[str, bytes]] = field(default_factory=lambda: defaultdict(dict))
     transaction: int = 0
     restores: int = 0
@@ -85,7 +86,7 @@ class _Service:
 
     def __init__(self, server: MemoryServer, clock: HostClock, transport: Transport) -> None:
         self.lake = server.lake
-        self.ended_by_edit: set[tuple[str, str, str, str]] = set()
+        self.ended_by_edit: set[AlarmKey] = set()
         self.store = self
         self.follows_crash = False
         self._server = server
@@ -129,10 +130,12 @@ class _Service:
 
     def _track_alarms(self, settings: Settings) -> None:
         watched = {
-            (rule.name, rule.device, "", rule.name) for rule in settings.rules if rule.device not in self.lake.retired
+            AlarmKey(rule.name, rule.device, reading=rule.name)
+            for rule in settings.rules
+            if rule.device not in self.lake.retired
         }
         self.ended_by_edit = set(self._holding - watched)
-        self._holding = frozenset(key for key in watched if self.lake.values.get(key[0]))
+        self._holding = frozenset(key for key in watched if self.lake.values.get(key.rule))
 
     def _commit(self, *, everything: bool) -> None:
         appends = self._loop.take_rows(self._timeline.now)
@@ -152,7 +155,7 @@ class _Service:
         self.lake.is_stopped = False
         self._transaction = self.lake.transaction = self._transaction + 1
 
-    def list_holding_keys(self) -> frozenset[tuple[str, str, str, str]]:
+    def list_holding_keys(self) -> frozenset[AlarmKey]:
         return self._holding
 
     def check_not_taken(self) -> None:

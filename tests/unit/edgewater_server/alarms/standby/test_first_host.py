@@ -14,6 +14,7 @@ from edgewater_server.alarms.standby.ownership import Role
 from edgewater_server.alarms.standby.preference import FirstHostPreference
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
+from stream_jobs.kafka_client import GroupAssignment
 from stream_jobs.kafka_connection import KafkaConnection
 
 HOSTS = ("first", "b", "c")
@@ -70,7 +71,7 @@ class Group:
             assign = assign_as_release_0_8 if self.has_old_leader else self.members[0].assignor.assign
             roles = assign({member.name: member.assignor.get_user_data() for member in self.members})
             for member in self.members:
-                member.latest = self.now_s, roles[member.name]
+                member.latest = GroupAssignment(self.now_s, roles[member.name])
 
     def _enter(self, name):
         self.monkeypatch.setenv(DIRECTORY_VARIABLE, str(self.folder / name) if name in HOSTS else "")

@@ -12,6 +12,7 @@ from edgewater_server.alarms.standby import group_ownership
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Role
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
+from stream_jobs.kafka_client import GroupAssignment
 from stream_jobs.kafka_connection import KafkaConnection
 
 
@@ -34,7 +35,7 @@ def test_fenced_service_stands_by_until_the_group_answers(group: SimpleNamespace
     for _ in range(3):
         assert (ownership.claim(), ownership.is_standby) == (Role.STANDBY, True)
         group.now_s += 3600
-    group.latest = 1, b"alone"
+    group.latest = GroupAssignment(1, b"alone")
     assert ownership.claim() is Role.OWNER
 
 
@@ -61,12 +62,12 @@ def test_further_host_is_the_owner_only_if_the_group_chooses_it(
     for _ in range(3):
         assert (ownership.claim(), ownership.is_standby) == (Role.STANDBY, True)
         group.now_s += JOIN_TIMEOUT_S + 1
-    group.failure, group.latest = None, (1, b"alone")
+    group.failure, group.latest = None, GroupAssignment(1, b"alone")
     assert ownership.claim() is Role.OWNER
 
 
 def test_service_of_up_yields_to_one_in_its_directory_that_has_no_log(group: SimpleNamespace, tmp_path: Path) -> None:
-    group.latest = 1, b"alone"
+    group.latest = GroupAssignment(1, b"alone")
     neighbour = FileOwnership(tmp_path)
     ownership = ChainedOwnership(FileOwnership(tmp_path), GroupOwnership(KafkaConnection()))
     assert (neighbour.claim(), ownership.claim()) == (Role.OWNER, Role.STANDBY)
