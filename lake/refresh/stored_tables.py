@@ -151,7 +151,7 @@ class _Refresh:
         self.has_queried = self.has_failed = self.is_merged_on_read = False
 
     def compute(self, cuts: list[int]) -> None:
-        """Find the rows and the progress to commit. `cuts` keeps the ends of the remaining parts between refreshes."""
+        """Find the rows and the progress to commit. `cuts` is kept between refreshes (see `_choose_cut()`)."""
         try:
             plan = plan_stored_table(self._snapshot, self._entry, self._stored)
             retentions = read_retentions(self._snapshot.progress, plan.tables, self._context.retention_s)
@@ -361,9 +361,7 @@ class _Refresh:
             raise RejectError(format_pause(refusal))
 
         invalid = _subtract_times(progress.invalid, progress.failed)
-        if not cuts and not plan.full_refresh_reason:
-            cuts += evaluation.find_cuts(slicer, invalid, evaluation.ROWS_MAX)
-        cut = cuts.pop() if cuts else BEFORE_ALL
+        cut = _choose_cut(slicer, invalid, cuts)
         deadline_s = context.clock.monotonic_s() + (context.limits.timeout_s or INTERVAL_S)
         parts = [clip_region(invalid, cut), *((span,) for span in progress.failed)]
         result = evaluation.evaluate_parts(slicer, columns, parts, lambda: context.clock.monotonic_s() < deadline_s)
@@ -415,6 +413,18 @@ def _describe_times(failed: Region) -> str:
     if start <= BEFORE_ALL:
         return f"results before {format_time(end)}: "
     return f"results from {format_time(start)} to {format_time(end)}: "
+
+
+def _choose_cut(slicer: Slicer, invalid: Region, cuts: list[int]) -> int:
+    """Return the start of the next part. `cuts` has the starts of the remaining parts, and last that of the previous.
+
+    Each part starts before the previous one. Otherwise a large newest window that keeps changing would be the only part
+    that is ever computed.
+    """
+    previous = cuts.pop() if cuts else AFTER_ALL
+    if not cuts and not slicer.plan.full_refresh_reason:
+        cuts += evaluation.find_cuts(slicer, clip_region(invalid, end=previous), evaluation.ROWS_MAX)
+    return cuts[-1] if cuts else BEFORE_ALL
 
 
 def _subtract_times(region: Region, times: Region) -> Region:

@@ -141,6 +141,20 @@ def test_hours_are_right_during_a_backfill_that_is_restarted(world: World, monke
     assert describe_tables(world.commits.snapshot()) == []
 
 
+def test_earlier_hours_are_stored_although_a_large_newest_hour_keeps_changing(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(evaluation, "ROWS_MAX", 10)
+    world.send(-6, 0)
+    for _ in range(12):
+        world.commits.write(world.build([(NOW_US, f"meter-{device}", "flow", 1.0) for device in range(12)]))
+        world.maintenance.step()
+
+    stored = world.commits.snapshot().query(f"SELECT count(DISTINCT hour) AS hours FROM {STORED_HOURS}").dicts()
+    assert stored == [{"hours": 7}]
+    world.check()
+
+
 def test_readers_merge_changes_until_the_hourly_refresh(world: World) -> None:
     world.send(-10, 0)
     world.maintain()
