@@ -516,7 +516,7 @@ def _format_file_summary(file: ImportRecord, counts: ImportCounts) -> str:
     if counts.replaced:
         text += f"; {count_of(counts.replaced, 'reading')} of earlier imports replaced"
     if counts.withdrawn:
-        text += f"; {count_of(counts.withdrawn, 'reading')} of the half-written last line replaced"
+        text += f"; {count_of(counts.withdrawn, 'reading')} of the earlier import's last lines withdrawn"
     if counts.rejected:
         text += f"; {counts.rejected:,} could not be read: edgewater dead-letters list"
     return text

@@ -38,7 +38,7 @@ class ImportCounts:
         identical: those that were skipped, because earlier imports have them.
         live: the result of the comparison with live readings.
         replaced: those of earlier imports that are deleted.
-        withdrawn: those of the file's own former last line that are deleted.
+        withdrawn: those of the file's own former tail that are deleted.
         expired: those that are older than their table's retention.
         uncorrected: those that are added to a corrected period, by a description of the correction.
     """
