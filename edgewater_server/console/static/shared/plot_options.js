@@ -202,7 +202,8 @@ function getValueRange({ lines, limits = [], includesLimits, isBars }, dataMin, 
   for (const extremes of lines.map(listExtremes).filter((list) => list.length)) {
     values.push(Math.min(...extremes), Math.max(...extremes));
   }
-  return uPlot.rangeNum(Math.min(...values), Math.max(...values), 0.1, true);
+  // uPlot would give nothing but zeros an axis up to 100.
+  return values.some(Boolean) ? uPlot.rangeNum(Math.min(...values), Math.max(...values), 0.1, true) : [0, 1];
 }
 
 /**
