@@ -117,10 +117,11 @@ function makeCellView({ columns, rows, devices }, index) {
     const unit = devices[device].units[index];
     const limits = devices[device].limits[index];
     const excess = describeExcess(states[index], limits);
+    const suffix = unit && [" ", html`<small>${safeText(unit)}</small>`];
     return html`
       ${index > 0 && onPhone([safeText(getHeading(columns[index])), " "])}
       <span class=${excess && "outside"} title=${excess ? `${text}, ${excess}` : text}>
-        ${excess && mark("bad")}${safeText(format(text, limits))}${unit && [" ", html`<small>${safeText(unit)}</small>`]}
+        ${excess && mark("bad")}${safeText(format(text, limits))}${suffix}
       </span>
       ${excess && html`<span class="unseen">, ${excess}</span>`}
     `;
