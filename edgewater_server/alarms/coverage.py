@@ -88,6 +88,12 @@ class RuleCoverage:
             self.gaps[gap] = excluded
             self.watched -= excluded
 
+    def exclude_all_but(self, gap: Gap, *kept: set[str]) -> None:
+        """Like `exclude()`, for the devices that are in none of the sets."""
+        if excluded := self.watched.difference(*kept):
+            self.gaps[gap] = excluded
+            self.watched = set[str]().union(*(self.watched & devices for devices in kept))
+
 
 def measure_coverage(
     snapshot: InternalSnapshot, rules: AlarmConfig, presence: Iterable[DevicePresence] = ()
@@ -97,7 +103,10 @@ def measure_coverage(
 
 
 class CoverageMeter:
-    """Measures again and again. It reads only new files, and matches only new devices while the registry stays."""
+    """Measures again and again. It reads only new files, and matches only new devices while the registry stays.
+
+    An operation on a set of all devices holds the GIL, and so delays alarms: by about 0.1 s for a million devices.
+    """
 
     def __init__(self) -> None:
         self._indexes: dict[str, SenderIndex] = {}
@@ -185,12 +194,14 @@ class CoverageMeter:
             self._registered = entries.keys() - {ALL_DEVICES}
             self._device_details = make_metadata_lookup(entries)
 
-        stored = self._registered.union(*(index.devices for index in self._indexes.values()))
-        names = stored.union(present)
-        self._only_present = names - stored
-        if is_registry_new or not names.issuperset(self._devices):
-            self._devices, self._selections = {}, {}
-        new_devices = {name: self._device_details(name) for name in names.difference(self._devices)}
+        names = self._registered.union(*(index.devices for index in self._indexes.values()))
+        self._only_present = set(present) - names
+        names |= self._only_present
+        new_names = names.difference(self._devices)
+        has_lost_devices = len(names) - len(new_names) < len(self._devices)
+        if is_registry_new or has_lost_devices:
+            self._devices, self._selections, new_names = {}, {}, names
+        new_devices = {name: self._device_details(name) for name in new_names}
         if new_devices or not names:
             self._devices |= new_devices
             self._explanations, self._devices_by_key = {}, {}
@@ -199,17 +210,19 @@ class CoverageMeter:
         selectors = {rule.watches for rule in rules}
         for selector in selectors.union(map(_allow_inheritance, selectors)):
             candidates = new_devices if selector in previous else self._devices
-            selected = {name for name, details in candidates.items() if selector(name, details)}
-            self._selections[selector] = selected.union(previous.get(selector, ()))
+            selected = self._selections[selector] = previous.get(selector, set())
+            selected.update(name for name, details in candidates.items() if selector(name, details))
 
     def _find_gaps(
         self, snapshot: InternalSnapshot, rule: AlarmRule, present: Mapping[str, DevicePresence]
     ) -> RuleCoverage:
         selected = self._selections[rule.watches]
-        coverage = RuleCoverage(selected | self._selections[_allow_inheritance(rule.watches)])
-        if rule.reading and coverage.watched - self._only_present:
+        with_inherited = self._selections[_allow_inheritance(rule.watches)]
+        coverage = RuleCoverage(selected | with_inherited)
+        if rule.reading and not coverage.watched <= self._only_present:
             coverage.watched -= self._only_present  # A gateway without rows counts the same whether or not it runs.
-        coverage.exclude(Gap.INHERITS, coverage.watched - selected)
+        if with_inherited is not selected:
+            coverage.exclude_all_but(Gap.INHERITS, selected)
         if rule.kind == RuleKind.NO_DATA:
             self._exclude_excused_devices(rule, coverage, present)
         if rule.reading:
@@ -217,7 +230,7 @@ class CoverageMeter:
 
         if rule.registered and rule.above is None and rule.below is None:
             with_limit = (self._list_with_limit(rule, limit) for limit in rule.registered)
-            coverage.exclude(Gap.NO_LIMIT, coverage.watched.difference(*with_limit))
+            coverage.exclude_all_but(Gap.NO_LIMIT, *with_limit)
         return coverage
 
     def _exclude_excused_devices(
@@ -255,7 +268,7 @@ class CoverageMeter:
         elif rule.kind != RuleKind.NO_DATA:  # Texts and nulls can stop coming too.
             coverage.exclude(Gap.ONLY_TEXT, texts - numbers)
             coverage.exclude(Gap.ONLY_NULL, nulls - numbers)
-        coverage.exclude(Gap.NOT_SENT, coverage.watched.difference(numbers, texts, nulls))
+        coverage.exclude_all_but(Gap.NOT_SENT, numbers, texts, nulls)
 
     def _list_senders(self, sources: Iterable[_Source]) -> set[str]:
         senders = (self._indexes[table].senders[name] for table, name in sources if table in self._indexes)

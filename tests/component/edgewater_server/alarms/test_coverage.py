@@ -178,6 +178,15 @@ def test_presence_shows_the_devices_whose_silence_is_not_noticed(plant: Commits,
     assert measure_coverage(plant.snapshot(), rules, presence) == measure_coverage(plant.snapshot(), rules)
 
 
+def test_repeated_measurement_follows_devices_that_come_and_go(plant: Commits, tmp_path: Path) -> None:
+    steady = {"seen_at": 0.0, "ended": False, "silent": False, "regular": True, "usual_s": 10.0}
+    rules = write_rules(tmp_path, 'silent = "1m"\ndevice = "x-*"')
+    meter = CoverageMeter()
+    rounds = [{"x-1"}, {"x-1", "x-2"}, {"x-2", "x-3"}, {"x-3"}, set()]
+    results = [meter.measure(plant.snapshot(), rules, [steady | {"device": x} for x in names], []) for names in rounds]
+    assert [result["r0"].watched for result in results] == rounds
+
+
 def test_check_prints_the_coverage_with_a_lake_and_passes_without(plant: Commits, tmp_path: Path, capsys, monkeypatch):
     write_rules(tmp_path, OWN_LIMIT + 'device = "fridge-*"', WARM + 'site = "north"')
     monkeypatch.chdir(tmp_path)
