@@ -21,6 +21,7 @@ def _replace(seed: int, target: str, old: str, new: str) -> Sabotage:
     return Sabotage(seed, (Edit(f"edgewater_server.alarms.{target}", old, new),))
 
 
+_TRACKER = "edgewater_server.alarms.tracker:AlarmTracker."
 _SERIES = "thresholds.series:SeriesState."
 _SENDER = "delivery.delivery_queue:NotificationSender."
 
@@ -30,11 +31,13 @@ SABOTAGES = {
     "nothing-is-taken-back": _replace(2, "tracker:AlarmTracker.update_series", "evaluation.is_edit or", "True or"),
     "history-counts": _replace(3, "thresholds.values:ValueReader.__init__", "if with_history", "if True"),
     "edits-wait-for-a-value": _replace(3, "thresholds.edits:EditDetector.compare", "if not changed:", "if True:"),
-    "removed-rules-stay-open": _replace(
+    "removed-rules-stay-open": Sabotage(
         3,
-        "tracker:AlarmTracker.set_rules",
-        "self._end(entry, now, ",
-        'entry.kind == "limit" or self._end(entry, now, ',
+        (
+            Edit(f"{_TRACKER}set_rules", "self._end(entry, now, ", 'entry.kind == "limit" or self._end(entry, now, '),
+            # Otherwise the service would fail on the missing rule before the model could notice the alarm.
+            Edit(f"{_TRACKER}list_holding", "== kind:", "== kind and entry.rule in self._rules.alarms:"),
+        ),
     ),
     "unexpected-devices-stay-silent": _replace(
         2, "silence.no_data_rules:NoDataEvaluator._find_end", "and may_be_silent(", "and False and may_be_silent("
