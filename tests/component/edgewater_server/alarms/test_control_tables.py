@@ -56,7 +56,9 @@ def commits(tmp_path):
 
 
 def store(commits, *targets, declarations=None):
-    commits.write({CONTROLS: tables.build_control_rows(targets, NOON + timedelta(seconds=1), declarations)})
+    # Of two rows with the same time, either may win.
+    changed_at = NOON + timedelta(seconds=commits.snapshot().rows(CONTROLS))
+    commits.write({CONTROLS: tables.build_control_rows(targets, changed_at, declarations)})
 
 
 def submit(commits, value, control="pump", **changes):
