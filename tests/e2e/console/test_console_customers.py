@@ -125,8 +125,11 @@ def sign_in(browser, stack, user):
 
 
 def select_option(browser, selector, text):
-    browser.value(f"[...$({selector!r}).options].find((option) => option.text === {text!r}).selected = true")
-    browser.value(f"$({selector!r}).dispatchEvent(new Event('change'))")
+    # A redraw between two scripts would put the old option back.
+    browser.value(
+        f"[...$({selector!r}).options].find((option) => option.text === {text!r}).selected = true;"
+        f"$({selector!r}).dispatchEvent(new Event('change'))"
+    )
 
 
 @pytest.mark.parametrize(("site", "other", "size"), [("oakfield", "elmwood", LAPTOP), ("elmwood", "oakfield", PHONE)])
