@@ -107,8 +107,8 @@ def take_picture(browser: Browser, console_url: str, picture: Picture) -> None:
 
 def take_pictures(browser: Browser, plant: Path, console_url: str, dashboard: str) -> None:
     browser.ask("Emulation.setScrollbarsHidden", hidden=True)
-    # A fan reports nothing until it gets a command.
     environment = {**os.environ, "LOGNAME": "operator"}  # The panel shows who has set the control.
+    # A fan reports nothing until it gets a command.
     for oven, value in (("oven-1", "off"), ("oven-2", "auto")):
         subprocess.run(edgewater("controls", "set", "fan", oven, value), cwd=plant, env=environment, check=True)
 

@@ -73,7 +73,7 @@ class Gap(Enum):
 
 @dataclass(slots=True)
 class RuleCoverage:
-    """What a rule watches. Each device that it selects is either `watched` or in one of the `gaps`."""
+    """Divides the devices that a rule selects into those that it can fire for (`watched`) and the others (`gaps`)."""
 
     watched: set[str]
     gaps: dict[Gap, set[str]] = field(default_factory=dict)
@@ -89,7 +89,7 @@ class RuleCoverage:
             self.watched -= excluded
 
     def exclude_all_but(self, gap: Gap, *kept: set[str]) -> None:
-        """Like `exclude()`, for the devices that are in none of the sets."""
+        """Record that the rule cannot fire for the watched devices that are in none of the `kept` sets."""
         if excluded := self.watched.difference(*kept):
             self.gaps[gap] = excluded
             self.watched = set[str]().union(*(self.watched & devices for devices in kept))
