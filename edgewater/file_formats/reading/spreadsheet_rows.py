@@ -34,7 +34,7 @@ def excel_sheets(path: Path, *, typed: bool = False) -> dict[str, Callable[[], I
 
     def rows(name: str) -> Iterator[list[Any]]:
         try:
-            sheet = book.get_sheet_by_name(name)
+            sheet = book.get_sheet_by_name(name, load_merged_cells=False)
         except library.CalamineError as error:
             raise StopError(f"sheet {name!r} of {path} cannot be read: {error}") from None
         yield from ([] for _ in range(sheet.start[0] if sheet.start else 0))
