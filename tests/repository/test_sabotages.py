@@ -3,6 +3,8 @@
 import pytest
 
 from tests.property.alarms import sabotages as alarms
+from tests.property.controls import sabotages as controls
+from tests.property.controls.outcomes import sabotages as outcomes
 from tests.property.derived import sabotages as derived
 from tests.simulation.deployments import sabotages as deployments
 from tests.simulation.flow import sabotages as flow
@@ -12,6 +14,8 @@ from tests.simulation.rollout import sabotages as rollout
 
 EDITS = {
     **{f"alarms: {name}": sabotage.edits for name, sabotage in alarms.SABOTAGES.items()},
+    **{f"controls: {name}": sabotage.edits for name, sabotage in controls.SABOTAGES.items()},
+    **{f"outcomes: {name}": sabotage.edits for name, sabotage in outcomes.SABOTAGES.items()},
     **{f"derived: {name}": sabotage.edits for name, sabotage in derived.SABOTAGES.items()},
     **{f"retention: {name}": sabotage.edits for name, sabotage in derived.RETENTION_SABOTAGES.items()},
     **{f"flow: {sabotage.rule}": sabotage.edits for sabotage in flow.SABOTAGES},

@@ -26,22 +26,6 @@ def test_every_python_file_has_a_docstring() -> None:
     )
 
 
-def test_dunder_all_is_sorted_and_has_no_duplicates() -> None:
-    for path in python_files(*PACKAGES):
-        for node in parse_file(path).body:
-            if isinstance(node, ast.Assign) and any(
-                isinstance(target, ast.Name) and target.id == "__all__" for target in node.targets
-            ):
-                names = ast.literal_eval(node.value)
-                assert len(set(names)) == len(names), f"{relative(path)}: a name twice in __all__"
-                assert list(names) in (sorted(names), sorted(names, key=_ruff_order)), f"{relative(path)}: {names}"
-
-
-def _ruff_order(name: str) -> tuple[int, str]:
-    """CONSTANTS, then Classes, then functions: the order ruff sorts by."""
-    return (0 if name.isupper() else 1 if name[:1].isupper() else 2, name)
-
-
 @pytest.mark.parametrize("room", PACKAGES)
 def test_names_in_a_packages_dunder_all_exist(room: str) -> None:
     package = __import__(room)

@@ -127,9 +127,3 @@ def test_a_sabotage_makes_a_table_differ(name: str) -> None:
     run_scenario(operations)
     with edited(SABOTAGES[name].edits), pytest.raises(AssertionError, match="differs from a recomputation"):
         run_scenario(operations)
-
-
-@pytest.mark.parametrize("name", SABOTAGES)
-def test_a_sabotage_matches_the_source(name: str) -> None:
-    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
-        pass

@@ -85,9 +85,3 @@ def test_the_seeds_of_the_sabotages_pass_without_them() -> None:
 def test_a_sabotage_is_noticed(name: str) -> None:
     with edited(SABOTAGES[name].edits), pytest.raises(AssertionError):
         run_scenario(generate_scenario(SABOTAGES[name].seed))
-
-
-@pytest.mark.parametrize("name", SABOTAGES)
-def test_a_sabotage_matches_the_source(name: str) -> None:
-    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
-        pass

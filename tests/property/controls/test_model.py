@@ -46,9 +46,3 @@ def test_a_sabotage_is_noticed(name: str) -> None:
     # An invalid value that is not refused stops the service with RejectError.
     with edited(SABOTAGES[name].edits), pytest.raises((AssertionError, RejectError)):
         run_seed(SABOTAGES[name].seed)
-
-
-@pytest.mark.parametrize("name", SABOTAGES)
-def test_a_sabotage_matches_the_source(name: str) -> None:
-    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
-        pass

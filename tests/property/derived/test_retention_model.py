@@ -38,12 +38,6 @@ def test_a_sabotage_is_noticed(name: str) -> None:
         run_scenario(generate_retention_scenario(sabotage.seed))
 
 
-@pytest.mark.parametrize("name", RETENTION_SABOTAGES)
-def test_a_sabotage_matches_the_source(name: str) -> None:
-    with edited(RETENTION_SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
-        pass
-
-
 @pytest.mark.extended
 @pytest.mark.parametrize("number", range(4))
 def test_steps_equal_a_recomputation_while_their_keys_are_freed(seed: int, number: int) -> None:

@@ -37,9 +37,3 @@ def test_a_sabotage_is_noticed(name: str) -> None:
     sabotage = SABOTAGES[name]
     with edited(sabotage.edits):
         assert sabotage.fault in run_story(STORIES[sabotage.story]).faults
-
-
-@pytest.mark.parametrize("name", SABOTAGES)
-def test_a_sabotage_matches_the_source(name: str) -> None:
-    with edited(SABOTAGES[name].edits):  # It raises AssertionError unless the text occurs exactly once.
-        pass
