@@ -247,7 +247,7 @@ class FakeLogClient:
 class FakeLogProducer:
     """A fake `LogProducer`. Appends stay in `waiting` until the test delivers or loses them.
 
-    The appends of one partition reach the log in order.
+    The appends of one partition reach the log in order, unless the test picks one with `complete`.
     """
 
     def __init__(self, log: FakeLog, on_close: Callable[[FakeLogProducer], None] = lambda _: None) -> None:
@@ -334,10 +334,22 @@ class FakeLogProducer:
 
     def complete_next(self, rng: random.Random | None = None) -> None:
         """Deliver, sync and answer the oldest append, or with `rng` the oldest append of a random partition."""
-        request = self._pop_next(rng)
+        self.complete(self._find_next(rng))
+
+    def complete(self, request: AppendRequest) -> None:
+        """Deliver, sync and answer one append. It may pass earlier ones, as it can in Kafka while they are retried."""
+        self.waiting.remove(request)
         record = self._log.append(request.topic, request.partition, request.key, request.value)
         if request.done is not None:
             request.done(record.offset, record.append_time_ms, None)
+
+    def fail_next(self, error: Exception, *, stored: bool = False) -> None:
+        """Fail the oldest append. If `stored`, the log has its record and only the answer was lost."""
+        request = self.waiting.pop(0)
+        if stored:
+            self._log.append(request.topic, request.partition, request.key, request.value)
+        if request.done is not None:
+            request.done(-1, -1, error)
 
     def complete_all(self, rng: random.Random | None = None) -> None:
         """Call `complete_next` until no append is in flight."""
@@ -348,7 +360,9 @@ class FakeLogProducer:
     def lose(self, rng: random.Random) -> None:
         """Fail the oldest undelivered append of a random partition. It never reaches the log."""
         if self._list_undelivered():
-            self._pop_next(rng).fail("not delivered")
+            request = self._find_next(rng)
+            self.waiting.remove(request)
+            request.fail("not delivered")
 
     def break_connection(self, rng: random.Random) -> None:
         """Fail the delivered appends and about half of the others. The rest are resent on the next connection."""
@@ -363,9 +377,7 @@ class FakeLogProducer:
     def _list_undelivered(self) -> list[AppendRequest]:
         return [request for request in self.waiting if request.offset < 0]
 
-    def _pop_next(self, rng: random.Random | None) -> AppendRequest:
+    def _find_next(self, rng: random.Random | None) -> AppendRequest:
         undelivered = self._list_undelivered()
         chosen = rng.choice(undelivered) if rng else undelivered[0]
-        first = next(r for r in undelivered if (r.topic, r.partition) == (chosen.topic, chosen.partition))
-        self.waiting.remove(first)
-        return first
+        return next(r for r in undelivered if (r.topic, r.partition) == (chosen.topic, chosen.partition))

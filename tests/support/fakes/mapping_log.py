@@ -1,128 +1,82 @@
-"""An in-memory message log for the log writer of mappings."""
+"""Connect the log writer of mappings to the fake log, and move its shards as the bridges would."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.dedup import Outcome, PartitionDedup
-from edgewater.protocol.shard_tables import ShardTable, first_table
-from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
+from edgewater.protocol.shard_tables import ShardTable, encode_table
+from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Header, Kind, encode_marker
+from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import AppendCallback, KeyedValue, LogRecord, RunCallback
+from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
 
 
-class FakeLog:
-    """An in-memory log with two partitions that is both client and producer. The test completes its appends."""
+class MappingLog(FakeLog):
+    """A `FakeLog` with two partitions and the writer's latest producer, whose appends the test completes."""
 
     def __init__(self) -> None:
-        self.records: list[tuple[int, bytes]] = []
-        self.waiting: list[tuple[int, bytes, AppendCallback]] = []
-        self.topic = "one"
-        self.tables: list[ShardTable] = []
+        super().__init__(ManualClock(), partitions=2)
+        self.producer = FakeLogProducer(self)
         self.down = False
         self.tries = 0
 
-    def connect(self, _settings: object) -> FakeLog:
-        """Return this object as the client or producer."""
+    def connect(self, _settings: object) -> FakeLogClient:
         self.tries += 1
         if self.down:
             raise RetryError("the log is down")
-        return self
+        return FakeLogClient(self)
 
-    def ensure_topics(self, partitions: int) -> list[str]:
-        """Do nothing, because the topics always exist."""
-        return []
-
-    def partition_count(self, topic: str) -> int:
-        return 2
-
-    def ensure_tables(self, partitions: int, producer: object) -> tuple[ShardTable, ShardTable]:
-        """Write table 1 if there is none."""
-        self.tables = self.tables or [first_table(2)]
-        return self.tables[0], self.tables[-1]
-
-    def all_tables(self) -> list[ShardTable]:
-        return list(self.tables)
-
-    def read(self, topic: str, partition: int, start: int, end: int) -> Iterator[LogRecord]:
-        """Read batch records. There are no checkpoints."""
-        assert topic == LOG_BATCHES or start == end
-        values = [value for found, value in self.records if found == partition]
-        yield from (LogRecord(offset, 1, None, values[offset]) for offset in range(start, end))
-
-    def topic_id(self, topic: str) -> str:
-        return self.topic
-
-    def end(self, topic: str, partition: int) -> int:
-        return self.offsets(topic, partition)[1]
-
-    def offsets(self, topic: str, partition: int) -> tuple[int, int]:
-        if topic == LOG_TABLES:
-            return 0, len(self.tables)
-        if topic == LOG_CHECKPOINTS:
-            return 0, 0
-        return 0, sum(1 for found, _ in self.records if found == partition)
-
-    def append(self, topic: str, partition: int, key: bytes | None, value: bytes, done: AppendCallback) -> None:
-        """Queue the append until the test calls `answer()` or `fail()`."""
-        self.waiting.append((partition, bytes(value), done))
-
-    def append_run(self, topic: str, partition: int, records: Sequence[KeyedValue], done: RunCallback) -> None:
-        """Never called, because only bridges append runs."""
-        raise AssertionError
-
-    def append_now(self, topic: str, partition: int, key: bytes | None, value: bytes) -> int:
-        """Never called, because a shard table always exists."""
-        raise AssertionError
+    def connect_producer(self, _settings: object) -> FakeLogProducer:
+        self.producer = FakeLogProducer(self)
+        return self.producer
 
     def answer(self, count: int = 1000, at: int = 0) -> None:
-        """Complete the next appends successfully."""
-        for _ in range(min(count, len(self.waiting) - at)):
-            partition, value, done = self.waiting.pop(at)
-            self.records.append((partition, value))
-            done(self.offsets(LOG_BATCHES, partition)[1] - 1, 1, None)
+        """Complete up to `count` appends, starting with the one at index `at`."""
+        for request in self.producer.waiting[at : at + count]:
+            self.producer.complete(request)
 
-    def fail(self, error: Exception, *, stored: bool = False) -> None:
-        """Fail the next append, although its record may be in the log."""
-        partition, value, done = self.waiting.pop(0)
-        if stored:
-            self.records.append((partition, value))
-        done(-1, -1, error)
+    def list_waiting_partitions(self) -> list[int]:
+        """Return the partition of each append in flight."""
+        return [request.partition for request in self.producer.waiting]
 
-    def close(self, timeout_s: float = 0.0) -> None:
-        """Fail the appends in flight, as kafka-python does."""
-        waiting, self.waiting = self.waiting, []
-        for _, _, done in waiting:
-            done(-1, -1, RetryError("closed"))
+    def list_values(self) -> list[bytes]:
+        return [record.value for partition in range(self.partitions) for record in self.records(LOG_BATCHES, partition)]
+
+    def lose_batches(self) -> None:
+        for partition in range(self.partitions):
+            self.truncate(LOG_BATCHES, partition, 0)
 
     def move(self, shard: int) -> None:
         """Write a table that moves a shard to the other partition. `mark_out()` and `mark_in()` write the markers."""
-        owners = list(self.tables[-1].partitions)
+        last = self.tables()[-1]
+        owners = list(last.partitions)
         owners[shard] = 1 - owners[shard]
-        self.tables.append(ShardTable(1, len(self.tables) + 1, tuple(owners)))
+        self.append(LOG_TABLES, 0, None, encode_table(ShardTable(1, last.number + 1, tuple(owners))))
 
-    def mark_out(self, shard: int) -> None:
-        """Append the OUT marker for the last table to the shard's old partition."""
-        old = self.tables[-2].partitions[shard]
-        self.records.append((old, encode_marker(Kind.OUT, shard=shard, table_number=len(self.tables))))
+    def mark_out(self, shard: int, table_number: int | None = None) -> None:
+        """Append the OUT marker of a table, by default the last, to the shard's old partition."""
+        before, after = self.tables()[:table_number][-2:]
+        marker = encode_marker(Kind.OUT, shard=shard, table_number=after.number)
+        self.append(LOG_BATCHES, before.partitions[shard], None, marker)
 
-    def mark_in(self, shard: int) -> None:
+    def mark_in(self, shard: int, table_number: int | None = None) -> None:
         """Append the IN marker, with the state as of OUT, to the shard's new partition."""
-        old, new = (table.partitions[shard] for table in self.tables[-2:])
-        dedup = PartitionDedup(old, self.tables[0].partitions)
-        out = 0
-        for offset, value in enumerate(value for at, value in self.records if at == old):
-            header, body = try_decode_header(value)
-            if dedup.apply(offset, 1, header, bytes(body)).outcome is Outcome.MOVED:
-                out = offset
-        marker = encode_marker(
-            Kind.IN, shard=shard, table_number=len(self.tables), out_offset=out,
-            state=dedup.shard_state(shard),
-        )  # fmt: skip
-        self.records.append((new, marker))
+        before, after = self.tables()[:table_number][-2:]
+        old_partition = before.partitions[shard]
+        dedup = PartitionDedup(old_partition, self.tables()[0].partitions)
+        out_offset = 0
+        for record in self.records(LOG_BATCHES, old_partition):
+            header, body = try_decode_header(record.value)
+            if dedup.apply(record.offset, record.append_time_ms, header, bytes(body)).outcome is Outcome.MOVED:
+                out_offset = record.offset
+
+        state = dedup.shard_state(shard)
+        marker = encode_marker(Kind.IN, shard=shard, table_number=after.number, out_offset=out_offset, state=state)
+        self.append(LOG_BATCHES, after.partitions[shard], None, marker)
 
     def deduplicated(self) -> list[tuple[str, int]]:
         """Return the (device, seq) pairs that deduplication accepts in both partitions."""
@@ -130,12 +84,12 @@ class FakeLog:
 
     def list_accepted(self) -> list[tuple[Header, bytes]]:
         accepted = []
-        for partition in range(2):
-            dedup = PartitionDedup(partition, first_table(2).partitions)
-            values = [value for at, value in self.records if at == partition]
-            for offset, value in enumerate(values):
-                header, body = try_decode_header(value)
-                if dedup.apply(offset, 1, header, bytes(body)).outcome is Outcome.ACCEPTED and header is not None:
+        for partition in range(self.partitions):
+            dedup = PartitionDedup(partition, self.tables()[0].partitions)
+            for record in self.records(LOG_BATCHES, partition):
+                header, body = try_decode_header(record.value)
+                outcome = dedup.apply(record.offset, record.append_time_ms, header, bytes(body)).outcome
+                if outcome is Outcome.ACCEPTED and header is not None:
                     accepted.append((header, bytes(body)))
         return accepted
 

@@ -15,7 +15,7 @@ from stream_jobs.mappings.service import MappingService
 from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mqtt_client.packets import Publish, encode_arrival
-from tests.support.fakes.mapping_log import FakeLog, at_once
+from tests.support.fakes.mapping_log import MappingLog, at_once
 from tests.support.fakes.mapping_service import get_mqtt_source
 
 URL = "mqtt://127.0.0.1:1"
@@ -28,7 +28,7 @@ class Site:
         self.run_dir = root / "run"
         self.folder = root / "journal"
         self.folder.mkdir()
-        self.log = FakeLog()
+        self.log = MappingLog()
         self.clock = ManualClock()
         self.journal = []
         self.count = 0
@@ -43,7 +43,7 @@ class Site:
         )
         mappings = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "{name}"\npreset = "number"')
         writer = functools.partial(
-            MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect, submit=at_once
+            MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect_producer, submit=at_once
         )
         self.service = MappingService(settings, mappings, self.clock, log_writer=writer)
         (self.session,) = get_mqtt_source(self.service).sessions

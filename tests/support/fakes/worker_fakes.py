@@ -1,4 +1,4 @@
-"""An in-memory Kafka log and lake for worker tests, with sample messages and failures on demand.
+"""An in-memory lake for worker tests, with failures on demand, sample messages and shortcuts for the fake log.
 
 Like the real lake, the fake one rejects a commit that does not name the last transaction of its commit chain.
 """

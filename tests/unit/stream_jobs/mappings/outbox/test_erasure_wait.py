@@ -40,7 +40,7 @@ def lose_log(site):
 
 
 def list_letters(site):
-    return [value for _, value in site.log.records if b"unreadable" in value]
+    return [value for value in site.log.list_values() if b"unreadable" in value]
 
 
 def test_a_stack_that_is_no_cluster_asks_for_nothing(site, monkeypatch):
@@ -88,7 +88,7 @@ def test_the_outbox_waits_after_an_outage_and_keeps_what_came_after_the_erasure(
     site.flush()
     site.flush()
     assert site.service._log_writer.ready
-    assert site.log.waiting == []
+    assert site.log.producer.waiting == []
 
     copy_tombstones(site, private=erased_at_us)
     assert site.settle() == [3, 5]

@@ -10,6 +10,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.topics import LOG_BATCHES
 from edgewater_server.mqtt_broker.journal import Journal, get_message_id
 from edgewater_server.mqtt_broker.wire.incoming import Message
 from stream_jobs.mappings.erasure_notes import noting_erasure
@@ -44,11 +45,11 @@ def act_at_random(site, generator):
         site.flush()
     elif action == "turn":
         site.turn()
-    elif action == "answer" and site.log.waiting:
+    elif action == "answer" and site.log.producer.waiting:
         site.log.answer(generator.randint(1, 30), at=int(generator.random() < 0.1))
     elif action == "outage":
         site.log.down = generator.random() < 0.3
-        site.log.close()
+        site.log.producer.close()
     elif action == "move" and generator.random() < 0.3:
         shard = shard_of(site.service._log_writer.sessions.name_for_device("pump-0"))
         site.log.move(shard)
@@ -101,7 +102,7 @@ def test_start_resends_qos_0_batches_and_dead_letters_and_acknowledges_only_what
     assert site.take_acknowledged() == []
     assert site.settle() == [1, 3]
     assert site.take_acknowledged() == [2, 3]
-    assert sum(b"nonsense" in value for _, value in site.log.records) == 1
+    assert sum(b"nonsense" in value for value in site.log.list_values()) == 1
 
 
 def test_full_batch_is_saved_before_it_is_sent(site):
@@ -174,15 +175,18 @@ def test_stop_clears_the_confirmed_rows_and_keeps_the_marks(site):
     assert (site.settle(), site.read_alerts()) == ([1], [])
 
 
-@pytest.mark.parametrize(("topic_id", "other_records"), [("one", 0), ("one", 5), ("recreated", 0)])
-def test_replaced_log_is_reported_and_gets_the_waiting_rows_once(site, topic_id, other_records):
+@pytest.mark.parametrize(("is_recreated", "other_records"), [(False, 0), (False, 5), (True, 0)])
+def test_replaced_log_is_reported_and_gets_the_waiting_rows_once(site, is_recreated, other_records):
     site.publish()
     site.settle()
     site.publish()
     site.flush()
 
-    site.log.topic = topic_id
-    site.log.records = [(0, b"other"), (1, b"other")] * other_records
+    if is_recreated:
+        site.log.topic_id = "recreated"
+    site.log.lose_batches()
+    for partition in [0, 1] * other_records:
+        site.log.append(LOG_BATCHES, partition, None, b"other")
     site.start()
     assert "the log was recreated or has lost records" in str(site.read_alerts())
     site.log.answer()

@@ -12,6 +12,7 @@ import pytest
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.sharding import shard_of
+from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Kind, decode_header
 from edgewater.system.clock import ManualClock
 from stream_jobs.mappings.decoding.decode import DecodedItem
@@ -21,7 +22,7 @@ from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 from stream_jobs.mappings.writing.mapped_batch import MappedBatch, PendingMessage
-from tests.support.fakes.mapping_log import FakeLog, at_once
+from tests.support.fakes.mapping_log import MappingLog, at_once
 
 MAPPING = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "m"\npreset = "number"')[0]
 
@@ -30,7 +31,7 @@ class World:
     """A log writer connected to the fake log."""
 
     def __init__(self) -> None:
-        self.log = FakeLog()
+        self.log = MappingLog()
         self.clock = ManualClock()
         self.done: list[LogEntry] = []
         self.alarms: list[str] = []
@@ -38,7 +39,7 @@ class World:
         settings = MappingSettings(partitions=2)
         self.side = MappingLogWriter(
             settings, self.numbers, self.clock, self.done.append, self.alarms.append,
-            connect=self.log.connect, connect_producer=self.log.connect, submit=at_once,
+            connect=self.log.connect, connect_producer=self.log.connect_producer, submit=at_once,
         )  # fmt: skip
         self.turn()
 
@@ -85,7 +86,7 @@ def test_failed_append_requeues_all_pending_entries_in_order(world: World, store
         world.put("a")
     world.turn()
     world.log.answer(1, at=1)
-    world.log.fail(RetryError("no answer"), stored=stored)
+    world.log.producer.fail_next(RetryError("no answer"), stored=stored)
     world.turn()
     assert world.done == []
     world.turn()
@@ -99,7 +100,7 @@ def test_entries_wait_while_the_log_is_down(world: World) -> None:
     world.put("a")
     world.turn()
     world.log.down = True
-    world.log.fail(RetryError("gone"))
+    world.log.producer.fail_next(RetryError("gone"))
     world.turn()
     world.put("a")
     world.turn()
@@ -132,10 +133,10 @@ def test_log_that_lost_records_causes_new_sessions_and_an_alert(world: World, ho
     world.turn()
     world.put("a")
     world.turn()
-    world.log.fail(RetryError("gone"))
-    world.log.records.clear()
+    world.log.producer.fail_next(RetryError("gone"))
+    world.log.lose_batches()
     if how == "made anew":
-        world.log.topic = "two"
+        world.log.topic_id = "two"
     world.turn()
     world.turn()
     world.log.answer()
@@ -147,7 +148,7 @@ def test_log_that_lost_records_causes_new_sessions_and_an_alert(world: World, ho
 def test_stop_error_of_an_append_is_raised_in_the_loop(world: World) -> None:
     world.put("a")
     world.turn()
-    world.log.fail(StopError("not allowed"))
+    world.log.producer.fail_next(StopError("not allowed"))
     with pytest.raises(StopError, match="not allowed"):
         world.turn()
 
@@ -186,13 +187,13 @@ def test_topic_that_exists_with_fewer_partitions_than_the_setting_gets_every_dea
     for number in range(20):
         world.side.put(EncodedRecord("", f"plant/{number}", b"\x96 letter", None))
     world.turn()
-    assert {partition for partition, _, _ in world.log.waiting} == {0, 1}
+    assert set(world.log.list_waiting_partitions()) == {0, 1}
 
 
 def test_batch_goes_to_the_partition_of_its_device(world: World) -> None:
     world.put("kitchen")
     world.turn()
-    assert world.log.waiting[0][0] == first_table(2).partitions[shard_of("kitchen")]
+    assert world.log.producer.waiting[0].partition == first_table(2).partitions[shard_of("kitchen")]
 
 
 SHARD = shard_of("kitchen")
@@ -209,13 +210,13 @@ def test_appends_wait_for_the_in_marker_and_continue_in_the_new_partition(world:
     for device in ("kitchen", "kitchen", "a"):
         world.put(device)
     world.turn()
-    assert [partition for partition, _, _ in world.log.waiting] == [first_table(2).partitions[shard_of("a")]]
+    assert world.log.list_waiting_partitions() == [first_table(2).partitions[shard_of("a")]]
     world.log.mark_out(SHARD)
     world.turn()
     world.log.answer()
     world.log.mark_in(SHARD)
     world.turn()
-    assert [partition for partition, _, _ in world.log.waiting] == [1 - HOME, 1 - HOME]
+    assert world.log.list_waiting_partitions() == [1 - HOME, 1 - HOME]
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("a", 1), ("kitchen", 1), ("kitchen", 2), ("kitchen", 3)]
@@ -249,17 +250,15 @@ def test_shard_returning_to_its_first_partition_is_awaited_again(world: World) -
     world.turn()
     world.put("kitchen")
     world.turn()
-    assert world.log.waiting == []
-    tables, world.log.tables = world.log.tables, world.log.tables[:2]
-    world.log.mark_out(SHARD)
-    world.log.mark_in(SHARD)
-    world.log.tables = tables
+    assert world.log.producer.waiting == []
+    world.log.mark_out(SHARD, table_number=2)
+    world.log.mark_in(SHARD, table_number=2)
     world.turn()
-    assert world.log.waiting == []
+    assert world.log.producer.waiting == []
     world.log.mark_out(SHARD)
     world.log.mark_in(SHARD)
     world.turn()
-    assert [partition for partition, _, _ in world.log.waiting] == [HOME]
+    assert world.log.list_waiting_partitions() == [HOME]
     world.log.answer()
     world.turn()
     assert world.log.deduplicated() == [("kitchen", 1)]
@@ -275,7 +274,7 @@ def test_new_process_finds_the_in_marker_before_its_first_append() -> None:
     made.put("kitchen")
     made.turn()
     made.turn()
-    assert [partition for partition, _, _ in made.log.waiting] == [1 - HOME]
+    assert made.log.list_waiting_partitions() == [1 - HOME]
     made.side.close()
 
 
@@ -289,7 +288,7 @@ def test_consecutive_offsets_need_no_poll_of_the_shard_tables(world: World) -> N
     world.log.answer()
     world.side.process_results()
     assert len(world.done) == 2
-    world.log.records.append((first_table(2).partitions[shard_of("a")], b"of a bridge"))
+    world.log.append(LOG_BATCHES, first_table(2).partitions[shard_of("a")], None, b"of a bridge")
     world.put("a")
     world.side.send()
     world.log.answer()
@@ -321,10 +320,10 @@ def test_random_moves_and_failures_neither_lose_nor_duplicate_batches(seed: int,
             made.put("kitchen")
         elif kind == "answer":
             made.log.answer(generator.randint(1, 3))
-        elif kind == "fail" and made.log.waiting and generator.random() < 0.2:
-            made.log.fail(RetryError("no answer"), stored=generator.random() < 0.5)
+        elif kind == "fail" and made.log.producer.waiting and generator.random() < 0.2:
+            made.log.producer.fail_next(RetryError("no answer"), stored=generator.random() < 0.5)
         elif kind == "other":
-            made.log.records.append((generator.randrange(2), b"of a bridge"))
+            made.log.append(LOG_BATCHES, generator.randrange(2), None, b"of a bridge")
         elif kind == "step":
             step = steps.pop(0)
             steps.append(step)
