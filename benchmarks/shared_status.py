@@ -16,9 +16,9 @@ import sys
 import time
 
 from edgewater.protocol.health_reports import make_report
-from edgewater.system.processes.process_state import memory_bytes
 from edgewater_server.status.remote_devices import RemoteDevices
 from stream_jobs.presence.tracker import PresenceTracker
+from stream_jobs.process_usage import memory_bytes
 from stream_jobs.shared_status import records
 
 

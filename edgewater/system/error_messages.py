@@ -39,6 +39,7 @@ _EXTRAS = {
     "deltalake": "lake",
     "duckdb": "lake",
     "urllib3": "lake",
+    "psutil": "lake",
     "kafka": "stream",
     "aiokafka": "stream",
     "faust": "stream",

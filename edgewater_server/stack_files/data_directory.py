@@ -20,7 +20,7 @@ from pathlib import Path
 from edgewater.errors import StopError, quote_value
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.file_locks import try_lock
-from edgewater.system.network.port_owner import describe_port_owner
+from edgewater_server.stack_files.port_owner import describe_port_owner
 
 __all__ = [
     "DIRECTORY_DEFAULT",

@@ -15,9 +15,9 @@ from edgewater.status.brokers import LogStatus
 from edgewater.status.decoding import decode_status, make_unreadable_status
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import STATUS_BYTES_MAX, is_foreign_link
-from edgewater.system.processes.process_state import memory_bytes
 from lake.stores.location import LAKE_SUBFOLDER, locate_lake
 from stream_jobs.cluster.hosts import HOSTS_FILE, read_cluster
+from stream_jobs.process_usage import memory_bytes
 
 from .disk_space import DiskSpace, measure_disks
 from .host_view import Membership

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from edgewater.status.jobs import PartitionEntry
-from edgewater.system.processes.process_state import memory_bytes
 from stream_jobs.jobs.outages import describe_waiting_steps
+from stream_jobs.process_usage import memory_bytes
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 
 __all__ = ["build_status_fields"]

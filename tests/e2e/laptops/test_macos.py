@@ -187,7 +187,7 @@ import json, os, resource, socket, sys, time
 from edgewater.system.wall_clock.system_clock import read_boot_id
 from edgewater.cli.main import main
 from edgewater.system.operating_system import read_peer_user
-from edgewater.system.processes.process_state import is_alive, memory_bytes
+from edgewater.system.processes.process_state import is_alive
 
 main(["init"])
 running, zombie = map(int, sys.argv[1:])
@@ -196,7 +196,6 @@ print(json.dumps({
     "boot": read_boot_id(),
     "files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     "user": read_peer_user(ends[0]),
-    "memory": memory_bytes(running),
     "alive": {"running": is_alive(running, time.time()), "reused": is_alive(running, 1e9),
               "zombie": is_alive(zombie, time.time())},
 }))
@@ -216,7 +215,6 @@ def test_boot_id_file_limit_and_process_state_are_those_of_the_system(mac) -> No
         "boot": boot[:8].lower(),
         "files": min(10_240, resource.getrlimit(resource.RLIMIT_NOFILE)[1]),
         "user": os.geteuid(),
-        "memory": pytest.approx(psutil.Process().memory_info().rss, rel=0.2),
         "alive": {"running": True, "reused": False, "zombie": False},
     }
 

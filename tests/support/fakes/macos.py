@@ -16,6 +16,7 @@ from types import SimpleNamespace
 _OPEN_MAX = 10_240
 _SOCKET_PATH_BYTES = 104
 _DEFAULT_PORTS = range(1, 20_000)
+_PROC_PIDTBSDINFO = 3
 _SRUN = 2
 _SZOMB = 5
 
@@ -34,14 +35,6 @@ class _BsdInfo(ctypes.Structure):
     )
 
 
-class _TaskInfo(ctypes.Structure):
-    _fields_ = (
-        *_declare(ctypes.c_uint64, "virtual_size resident_size total_user total_system threads_user threads_system"),
-        *_declare(ctypes.c_int32, "policy faults pageins cow_faults messages_sent messages_received"),
-        *_declare(ctypes.c_int32, "syscalls_mach syscalls_unix csw threadnum numrunning priority"),
-    )
-
-
 def _proc_pidinfo(pid, flavor, finds_zombies, buffer, size):
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
@@ -51,11 +44,8 @@ def _proc_pidinfo(pid, flavor, finds_zombies, buffer, size):
     is_zombie = fields[0] == b"Z"
     started_s = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + int(fields[19]) / os.sysconf("SC_CLK_TCK")
     seconds, microseconds = divmod(int(started_s * 1e6), 1_000_000)
-    by_flavor = {
-        3: _BsdInfo(status=_SZOMB if is_zombie else _SRUN, start_tvsec=seconds, start_tvusec=microseconds),
-        4: _TaskInfo(virtual_size=int(fields[20]), resident_size=int(fields[21]) * resource.getpagesize()),
-    }
-    content = bytes(by_flavor[flavor])
+    assert flavor == _PROC_PIDTBSDINFO
+    content = bytes(_BsdInfo(status=_SZOMB if is_zombie else _SRUN, start_tvsec=seconds, start_tvusec=microseconds))
     if size < len(content) or (is_zombie and not finds_zombies):
         return 0
     buffer.raw = content

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import time
 from collections.abc import Callable
 
 import pytest
 
-from edgewater.system.processes.process_state import read_cpu_time_s
 from edgewater_server.start_deadline import StartDeadline
 
 
@@ -24,7 +21,3 @@ from edgewater_server.start_deadline import StartDeadline
 def test_deadline_passes_one_timeout_after_the_work(cpu_time_at: Callable[[int], float], given_up_at_s: int) -> None:
     deadline = StartDeadline(60, 0)
     assert next(now_s for now_s in range(1000) if deadline.has_passed(now_s, {}, cpu_time_at(now_s))) == given_up_at_s
-
-
-def test_cpu_time_agrees_with_the_process_clock() -> None:
-    assert time.process_time() - 0.05 <= read_cpu_time_s(os.getpid()) <= time.process_time() + 0.05

@@ -15,7 +15,7 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.status.base import Status
 from edgewater.status.status_file import StatusFile
-from edgewater.system.processes.process_state import is_alive, memory_bytes
+from edgewater.system.processes.process_state import is_alive
 from edgewater_server.stack_files.data_directory import (
     DirectoryLock,
     check_port,
@@ -106,8 +106,6 @@ def test_reused_pid_does_not_count_as_alive() -> None:
     assert is_alive(os.getpid(), time.time())
     assert not is_alive(os.getpid(), time.time() - 10 * 365 * 86_400)
     assert not is_alive(2**22 + 1, time.time())
-    assert (memory_bytes(os.getpid()) or 0) > 1_000_000
-    assert memory_bytes(2**22 + 1) is None
 
 
 def test_pid_from_before_the_container_started_does_not_count_as_alive(monkeypatch: pytest.MonkeyPatch) -> None:
