@@ -1,7 +1,7 @@
 """The settings of Sphinx, with which `make docs` builds the manual's site from the Markdown as it is.
 
 The pages use nothing that only Sphinx understands. The hook below adds that while a page is read: the navigation
-comes from the lists in index.md, and a block's `title=` becomes its caption.
+comes from the lists in the index pages, and a block's `title=` becomes its caption.
 """
 
 from __future__ import annotations
@@ -56,6 +56,9 @@ def _convert_page(_app: Any, name: str, source: list[str]) -> None:
     text = _FENCE.sub(_convert_fence, source[0])
     if name == root_doc:
         text += "\n" + _build_navigation(text)
+    elif name == "docs/internals/index":
+        # Only CONTRIBUTING.md links to the internals, which keeps them out of the users' navigation.
+        text = f"---\norphan: true\n---\n{text}\n{_build_navigation(text)}"
     elif name == "docs/adr/index":
         text += "\n```{toctree}\n:hidden:\n:glob:\n\n0*\n```\n"
     source[0] = text

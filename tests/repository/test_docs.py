@@ -132,12 +132,19 @@ def test_keys_that_parsers_allow_together_are_the_documented_ones() -> None:
     assert tuple(CALL_RULE_KEYS) == CallRule.__slots__
 
 
-def test_index_lists_every_page_once() -> None:
-    index = ROOT / "docs" / "index.md"
+@pytest.mark.parametrize("is_internal", [False, True], ids=["manual", "internals"])
+def test_index_lists_each_of_its_pages_once_and_no_other(is_internal: bool) -> None:
+    docs = ROOT / "docs"
+    index = docs / "internals" / "index.md" if is_internal else docs / "index.md"
     links = re.findall(r"^- \[[^]]+\]\(([^)#]+)\)", index.read_text("utf-8"), re.MULTILINE)
     listed = [(index.parent / link).resolve() for link in links]
-    pages = [page for page in ROOT.glob("docs/**/*.md") if page != index and not page.name[0].isdigit()]
-    assert sorted(page for page in listed if index.parent in page.parents) == sorted(pages)
+
+    pages = [page for page in docs.glob("**/*.md") if page != index and not page.name[0].isdigit()]
+    expected = [page for page in pages if (page.parent.name in {"internals", "adr"}) == is_internal]
+    assert sorted(page for page in listed if docs in page.parents) == sorted(expected)
+
+
+def test_index_of_design_decisions_lists_each() -> None:
     decisions = (ROOT / "docs" / "adr" / "index.md").read_text("utf-8")
     assert [page.name for page in ROOT.glob("docs/adr/0*.md") if f"({page.name})" not in decisions] == []
 
