@@ -13,6 +13,7 @@ import pytest
 
 import lake
 from edgewater.status.status_file import read_status
+from lake.snapshot import unwrap_snapshot
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.required import requires
 from tests.support.services.running_stack import RunningStack
@@ -95,7 +96,9 @@ def run_and_compare(folder):
         expected = compute_expected_tables(rows) | {
             "edgewater_alarms": [(row["ts"], 10.0) for row in rows if row["value"] == 10]
         }
-        if not (expected.keys() <= {*snapshot.tables, *snapshot.saved_queries} and messages_file.exists()):
+        if not (
+            expected.keys() <= {*snapshot.tables, *unwrap_snapshot(snapshot).saved_queries} and messages_file.exists()
+        ):
             return False
         sql = "SELECT COLUMNS('^(ts|since)$'), value FROM {} ORDER BY 1"
         actual = {name: [tuple(row.values()) for row in snapshot.query(sql.format(name)).dicts()] for name in expected}

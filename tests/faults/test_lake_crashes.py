@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from edgewater.errors import StopError
+from lake.snapshot import unwrap_snapshot
 from tests.e2e.lake.test_lake_transfers import KILLED_AT
 from tests.faults.test_lake_maintenance_crashes import KILLS
 from tests.faults.test_lake_summary_crashes import SUMMARY_POINTS
@@ -80,7 +81,7 @@ COUNTS = Counts()
 def _check_snapshot(data_lake: lake.Lake) -> int:
     """Assert that raw rows and aggregates agree in one snapshot. Return the number of visible transactions."""
     snapshot = data_lake.snapshot()
-    grown = any(column.name == "unit" for column in snapshot.columns("readings"))
+    grown = any(column.name == "unit" for column in unwrap_snapshot(snapshot).columns("readings"))
     wrong = f"count(*) FILTER ((unit IS NOT NULL) <> (seq >= {GROWS_AT}))" if grown else "0"
     result = snapshot.query(
         "SELECT count(*) AS rows, count(DISTINCT (seq, row)) AS identities, count(DISTINCT seq) AS transactions, "

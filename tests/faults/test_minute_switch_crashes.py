@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from lake.commits import open_commits
+from lake.snapshot import unwrap_snapshot
 from lake.user_transactions.minute_switch import MinuteSwitch
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest
@@ -51,8 +52,8 @@ def test_killed_switch_keeps_the_answers_and_can_be_repeated(
         ingest(data_lake, readings(200, seq=2))
         assert_minutes_match_readings(data_lake)
         MinuteSwitch(data_lake._commits).switch(to_view=to_view)
-        assert data_lake.snapshot().minutes_are_view == to_view
-        assert bool(data_lake.snapshot().as_stored().files("readings_1m")) != to_view
+        assert unwrap_snapshot(data_lake.snapshot()).minutes_are_view == to_view
+        assert bool(unwrap_snapshot(data_lake.snapshot()).as_stored().files("readings_1m")) != to_view
         assert_minutes_match_readings(data_lake)
         assert not data_lake._commits.examine(deep=True).findings
 

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 import lake
 from edgewater.errors import FencedError, RejectError
+from lake.snapshot import unwrap_snapshot
 from lake.tables.schema import arrow_schema, columns_from_schema
 
 
@@ -79,7 +80,7 @@ def test_rows_with_any_schema_read_back_unchanged_or_are_rejected(sent: list[tup
         snapshot = one.snapshot()
         found = snapshot.query("SELECT * FROM t").arrow() if "t" in snapshot.tables else pa.table({"number": []})
         if "t" in snapshot.tables:
-            schema = arrow_schema(snapshot.columns("t"))
+            schema = arrow_schema(unwrap_snapshot(snapshot).columns("t"))
             # Each live file has its table's own types, as plain readers need it.
             for file in snapshot.files("t"):
                 stored = pq.read_schema(file)

@@ -163,13 +163,13 @@ class EdgewaterRun:
 
     def _take_sample(self, meter: Meter) -> Sample:
         started_s = time.monotonic()
-        snapshot = unwrap_snapshot(self._lake.snapshot())
+        snapshot = self._lake.snapshot()
         if "readings" in snapshot.tables:
             snapshot.query(_QUERY.format(next(self._devices))).arrow()
         query_s = time.monotonic() - started_s
 
         files = []
-        stored = snapshot.as_stored()
+        stored = unwrap_snapshot(snapshot).as_stored()
         for table in {"readings", "readings_1m"}.intersection(stored.tables):
             if stored.files(table):
                 files += stored.file_list(table).select(["size_bytes", "num_records"]).to_pylist()

@@ -16,6 +16,7 @@ import lake
 from edgewater.errors import FencedError, RejectError, RetryError, StopError
 from edgewater.system.clock import ManualClock
 from lake.commits import ConsumerPosition
+from lake.snapshot import unwrap_snapshot
 from lake.stores.storage import DirectoryStorage
 from lake.tables.aggregate import partials_from
 from lake.tables.delta import DeltaLog
@@ -185,7 +186,7 @@ def test_latest_snapshot_lists_the_same_files_as_the_delta_log(here: lake.Lake) 
     for table in ("readings", "other"):
         found = read_file_list(DirectoryStorage(Path(here.location)), f"tables/{table}", snapshot.versions[table])
         names = [Path(file).name for file in snapshot.files(table)]
-        assert names == snapshot.file_list(table)["path"].to_pylist()
+        assert names == unwrap_snapshot(snapshot).file_list(table)["path"].to_pylist()
         assert sorted(names) == sorted(found["path"].to_pylist())
     assert _seqs(here) == [0, 0, 2, 2]
 

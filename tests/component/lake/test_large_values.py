@@ -28,6 +28,7 @@ from lake.compaction.batch_reading import BATCH_BYTES, count_bytes, read_batches
 from lake.derived import slicing
 from lake.output.excel_output import write_excel
 from lake.output.output_formats import write_parquet
+from lake.snapshot import unwrap_snapshot
 from lake.tables.parquet_writer import ROW_GROUP_VALUE_BYTES
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from tests.support.data.backups import run_command
@@ -94,7 +95,7 @@ def test_array_column_can_be_added_and_is_widened_when_float64_arrives(here: lak
         columns = {"device": ["a"], "number": [number]}
         here.commit({"events": pa.table(columns if wave is None else {**columns, "wave": wave})})
     expected = [None, [float(np.float32(0.1))], [0.1], [2.0]]
-    assert here.snapshot().columns("events")[-1].type == "array<double>"
+    assert unwrap_snapshot(here.snapshot()).columns("events")[-1].type == "array<double>"
     assert [row["wave"] for row in here.query(ALL).dicts()] == expected
     assert [row["wave"] for row in read_plainly(tmp_path, "deltalake")] == expected
 

@@ -11,6 +11,7 @@ import pytest
 
 from lake.maintenance import summary_writer
 from lake.planner import time_filters
+from lake.snapshot import unwrap_snapshot
 from lake.views import latest_view, wide_range
 from tests.support.oracle import checks
 from tests.support.oracle.answers import Answer, to_answer
@@ -58,7 +59,8 @@ def _prepare_checks(
         # DuckDB does not trust its cached metadata of a file that is only seconds old.
         for path in Path(mirror.location).glob("tables/*/*.parquet"):
             os.utime(path, (1e9, 1e9))
-    reference, snapshot = mirror.reference, mirror.lake.snapshot(at).with_timezone(timezone)
+    reference, snapshot = mirror.reference, mirror.lake.snapshot(at)
+    snapshot.timezone = timezone
     reference.refresh_views()
     queries = QueryGenerator(reference, rng)
 
@@ -70,9 +72,10 @@ def _prepare_checks(
     if timezone == "Asia/Kolkata":
         prepared["days"] = checks.check_kolkata_days(run_sql, reference)
     prepared["scan"] = checks.check_scans(snapshot, reference, queries, rng)
-    prepared["summaries"] = checks.check_summaries(snapshot, reference)
-    prepared["console"] = checks.check_console(snapshot, reference, queries, rng)
-    if is_folder and at is None and not snapshot.has_uncommitted_rows:  # Delta readers do not see held rows
+    internal = unwrap_snapshot(snapshot)
+    prepared["summaries"] = checks.check_summaries(internal, reference)
+    prepared["console"] = checks.check_console(internal, reference, queries, rng)
+    if is_folder and at is None and not internal.has_uncommitted_rows:  # Delta readers do not see held rows
         prepared["deltalake"] = checks.check_delta_readers(mirror.location, reference, queries, queries_per_table // 3)
     return prepared
 

@@ -53,11 +53,10 @@ def snapshot(tmp_path_factory):
     with lake.open(tmp_path_factory.mktemp("lake"), create=True) as here:
         tables = {"readings": READINGS, "readings_text": READINGS_TEXT}
         here._commits.write({name: table(schema, ROWS[name]) for name, schema in tables.items()}, [])
-        return here.snapshot()
+        return unwrap_snapshot(here.snapshot())
 
 
 def export(snapshot, sql, kind, path):
-    snapshot = unwrap_snapshot(snapshot)
     if kind in ("console", "button"):
         with query_to_csv(snapshot, sql, style=FileStyle(for_people=kind == "button"))[0] as download:
             path.write_bytes(download.read().encode())

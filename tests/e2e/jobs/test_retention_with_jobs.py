@@ -9,6 +9,7 @@ from pathlib import Path
 import pyarrow as pa
 
 import edgewater
+from lake.snapshot import unwrap_snapshot
 from tests.support import processes
 from tests.support.forked import run
 from tests.support.services.running_stack import RunningStack
@@ -60,7 +61,7 @@ def test_job_that_starts_slowly_gets_all_history_and_keeps_it_through_refused_ed
 
     def has_maintenance_run() -> bool:
         with edgewater.open(directory / "lake") as lake:
-            return lake.snapshot().progress.read_retention("readings").age_s is not None
+            return unwrap_snapshot(lake.snapshot()).progress.read_retention("readings").age_s is not None
 
     append_days(*range(40, 140))
     load_price(1.5)

@@ -20,6 +20,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.columns import boolean_column, float_column, integer_column, string_column, timestamp_column
 from edgewater.protocol.wire import GapReason, SkippedBatch
 from lake.maintenance.scheduler import Maintenance
+from lake.snapshot import unwrap_snapshot
 from lake.stores.paths import table_folder
 from lake.tables.delta import DeltaLog
 from tests.support.data.lake_rows import landed_rows
@@ -157,7 +158,7 @@ def _expected(made: Made, table: str, at: int | None = None) -> list[dict[str, A
 
 def test_fixture_lake_contains_every_kind_of_change_and_all_rows(made: Made) -> None:
     with lake.open(made.folder) as here:
-        found = here.snapshot()
+        found = unwrap_snapshot(here.snapshot())
         assert set(TABLES) <= set(found.tables)
         files = {table: len(found.files(table)) for table in TABLES}
         records = [record.body for record, reason in here._commits.records() if reason is None]
@@ -216,7 +217,7 @@ def test_half_applied_transaction_is_visible_to_delta_readers_but_not_to_edgewat
         record = next(record for record, _ in here._commits.records() if record.number == number)
         # Apply the transaction to one table only, as a process killed halfway would.
         log = DeltaLog(here._commits.storage, table_folder("a"), here.lake_id, 3600)
-        schema = here.snapshot().columns("a")
+        schema = unwrap_snapshot(here.snapshot()).columns("a")
         log.commit(schema, {number: record.body.changes["a"]}, number, record.at_us // 1000)  # type: ignore[union-attr]
         plain = {table: len(list(READERS["deltalake"](tmp_path / table_folder(table), None))) for table in "ab"}
         assert plain == {"a": 2, "b": 1}

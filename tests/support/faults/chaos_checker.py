@@ -25,6 +25,7 @@ import lake
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater_server.demo.verify import compare_with_ledgers
+from lake.snapshot import unwrap_snapshot
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
 
@@ -219,7 +220,7 @@ class SnapshotWatch:
         """Yield a message for each file of any table that is missing or has changed since it was added."""
         for table, version in snapshot.versions.items():
             if self._listed.get(table, (-1, {}))[0] != version:
-                sizes = snapshot.file_list(table)["size_bytes"].to_pylist()
+                sizes = unwrap_snapshot(snapshot).file_list(table)["size_bytes"].to_pylist()
                 self._listed[table] = version, dict(zip(snapshot.files(table), sizes, strict=True))
             for path, size in self._listed[table][1].items():
                 try:

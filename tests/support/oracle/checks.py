@@ -20,6 +20,7 @@ from edgewater_server.console.devices.latest_values import TEXT_CHARACTERS_MAX, 
 from lake import Snapshot
 from lake.devices.last_seen import list_seen_devices
 from lake.query.engine import run_query
+from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .answers import Answer, Row, describe_difference, to_answer
 from .queries import Comparison, QueryGenerator
@@ -103,7 +104,7 @@ def check_scans(snapshot: Snapshot, reference: Reference, queries: QueryGenerato
             yield f"scan of {table} with {arguments!r:.300}: {difference}"
 
 
-def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
+def check_summaries(snapshot: InternalSnapshot, reference: Reference) -> Iterator[str]:
     """Check what `status`, `lake tables` and the lists of devices show."""
     counts = [(snapshot.rows("readings"), snapshot.rows("plant"))]
     yield from _compare("rows", counts, reference, "SELECT (SELECT count(*) FROM readings), count(*) FROM plant")
@@ -140,7 +141,7 @@ def check_summaries(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
 
 
 def check_console(
-    snapshot: Snapshot, reference: Reference, queries: QueryGenerator, rng: random.Random
+    snapshot: InternalSnapshot, reference: Reference, queries: QueryGenerator, rng: random.Random
 ) -> Iterator[str]:
     """Check a device's charts at every kind of step, its last values, and those of the list of devices."""
     # The same device every time, if it has rows, so that the results cached for its files are used again.
@@ -160,7 +161,7 @@ def check_console(
     yield from _check_latest_values(snapshot, reference)
 
 
-def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) -> Iterator[str]:
+def _check_last_values(snapshot: InternalSnapshot, reference: Reference, device: str) -> Iterator[str]:
     last = [(row["name"], row["value"], row["at"]) for row in query_last_values(snapshot, device)]
     expected: list[Row] = []
     for table, value in ((_AGGREGATED, _finite("value")), ("readings_text", "value")):
@@ -183,7 +184,7 @@ def _check_last_values(snapshot: Snapshot, reference: Reference, device: str) ->
         yield f"last_values of {device:.50}: {difference}"
 
 
-def _check_latest_values(snapshot: Snapshot, reference: Reference) -> Iterator[str]:
+def _check_latest_values(snapshot: InternalSnapshot, reference: Reference) -> Iterator[str]:
     senders = reference.query("SELECT device FROM readings UNION SELECT device FROM readings_text")
     devices = [name for (name,) in senders.rows]
 

@@ -1,4 +1,4 @@
-"""The public `Snapshot` shows its documented members, and forwards the others."""
+"""The public `Snapshot` has only its documented members."""
 
 from __future__ import annotations
 
@@ -10,13 +10,6 @@ import pytest
 import edgewater
 
 DOCUMENTED = "describe files query rows scan stream table tables timezone transaction versions"
-UNDOCUMENTED = """
-    as_stored catalog columns devices distinct_values file_list find_merged_tables get_source has_uncommitted_rows
-    journal minutes_are_view positions progress query_with relation relation_of_newest_files relation_with_files
-    saved_queries stored_columns stored_relation summaries uncommitted_file_names uncommitted_offsets uncommitted_rows
-    wide_columns with_timezone
-"""
-"""The other members that the class had in the last release."""
 
 
 @pytest.fixture
@@ -29,22 +22,9 @@ def test_snapshot_shows_only_its_documented_members(empty_lake) -> None:
     assert [name for name in dir(empty_lake.snapshot()) if not name.startswith("_")] == DOCUMENTED.split()
 
 
-def test_snapshot_forwards_the_members_of_the_last_release(empty_lake) -> None:
-    snapshot = empty_lake.snapshot()
-    assert [name for name in UNDOCUMENTED.split() if not hasattr(snapshot, name)] == []
-    assert [column.name for column in snapshot.columns("readings")] == snapshot.table("readings").schema.names
-
-
-def test_unknown_member_raises_an_error_that_names_the_public_class(empty_lake) -> None:
-    with pytest.raises(AttributeError, match="'Snapshot' object has no attribute 'querry'"):
-        _ = empty_lake.snapshot().querry
-
-
-def test_derived_snapshots_have_the_public_class(empty_lake) -> None:
-    snapshot = empty_lake.snapshot()
-    in_tokyo = snapshot.with_timezone("Asia/Tokyo")
-    assert {type(derived) for derived in (in_tokyo, snapshot.as_stored(), copy.copy(snapshot))} == {edgewater.Snapshot}
-    assert (snapshot.timezone, in_tokyo.timezone) == ("Europe/Berlin", "Asia/Tokyo")
+def test_member_of_the_internal_snapshot_raises_an_error_that_names_the_public_class(empty_lake) -> None:
+    with pytest.raises(AttributeError, match="'Snapshot' object has no attribute 'columns'"):
+        _ = empty_lake.snapshot().columns
 
 
 def test_assigned_timezone_applies_to_that_snapshot_only(empty_lake) -> None:

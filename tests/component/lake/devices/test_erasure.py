@@ -22,6 +22,7 @@ from lake.devices.completeness import read_lake_status
 from lake.devices.erasure import count_device_rows, erase_device, find_unerasable_tables
 from lake.devices.registry import read_registry, update_registry
 from lake.refresh.stored_tables import EngineContext, StoredTable
+from lake.snapshot import unwrap_snapshot
 from lake.snapshots.catalog import CatalogEntry, encode_catalog
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
@@ -108,13 +109,13 @@ def test_erase_removes_the_device_from_every_table_in_one_transaction(world: Wor
     world.lake.commit(
         {"loaded": pa.table({"Device": [7, 8]}), "totals": pa.table({"n": [1]}), "dead_letters": dead_letters}
     )
-    assert count_device_rows(world.lake.snapshot(), "7").keys() == {
+    assert count_device_rows(unwrap_snapshot(world.lake.snapshot()), "7").keys() == {
         "readings", "readings_1m", "dead_letters", "loaded", "edgewater_devices", "edgewater_limits",
     }  # fmt: skip
 
     number = world.erase("7")
 
-    snapshot = world.lake.snapshot()
+    snapshot = unwrap_snapshot(world.lake.snapshot())
     assert count_device_rows(snapshot, "7") == {}
     assert world.batches() == [("bob", 1)]
     assert snapshot.scan("loaded").to_pylist() == [{"Device": 8}]
@@ -130,7 +131,7 @@ def test_erase_removes_held_rows_and_keeps_those_of_other_devices(world: World) 
     for seq in (1, 2):
         world.log.append(0, readings_message("anna", seq), readings_message("bob", seq))
         write()
-    assert world.lake.snapshot().has_uncommitted_rows
+    assert unwrap_snapshot(world.lake.snapshot()).has_uncommitted_rows
     world.erase("anna")
     assert world.batches() == [("bob", 1), ("bob", 2)]
 

@@ -8,6 +8,7 @@ import pytest
 import lake
 from lake.devices import last_seen
 from lake.devices.last_seen import SeenDevice, list_seen_devices
+from lake.snapshot import unwrap_snapshot
 
 
 def send(data_lake, device, table, last, value=1.0):
@@ -34,13 +35,13 @@ def test_quiet_devices_keep_their_time_and_readings(tmp_path, monkeypatch, hour,
         if has_summaries:
             monkeypatch.setattr("lake.maintenance.summary_writer.ROWS_MIN", 1)
             data_lake.maintain()
-            assert data_lake.snapshot().summaries("readings")
+            assert unwrap_snapshot(data_lake.snapshot()).summaries("readings")
         for table, value in (("readings", 1.0), ("readings_text", "on"), ("vibration", 1.0)):
             send(data_lake, "busy", table, hour, value)
-        complete, _ = list_seen_devices(data_lake.snapshot())
+        complete, _ = list_seen_devices(unwrap_snapshot(data_lake.snapshot()))
 
         monkeypatch.setattr(last_seen, "ROWS_READ_MAX", 1)
-        devices, _ = list_seen_devices(data_lake.snapshot())
+        devices, _ = list_seen_devices(unwrap_snapshot(data_lake.snapshot()))
 
     assert devices.pop("busy") == complete.pop("busy")
     del complete[""]
@@ -58,6 +59,6 @@ def test_quiet_device_stays_listed_when_its_readings_have_expired(tmp_path, monk
         data_lake.maintain({"readings": 30 * 86_400})
         assert data_lake.snapshot().rows("readings") == 0
         send(data_lake, "busy", "readings", hour)
-        devices, _ = list_seen_devices(data_lake.snapshot())
+        devices, _ = list_seen_devices(unwrap_snapshot(data_lake.snapshot()))
 
     assert devices["quiet"] == SeenDevice("quiet", last.timestamp(), 0, ["level"])

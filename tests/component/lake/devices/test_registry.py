@@ -15,6 +15,7 @@ from edgewater.cli.main import main
 from lake.commits import open_commits
 from lake.devices.reading_settings import get_counter_restarts, get_reading_kind
 from lake.devices.registry import make_metadata_lookup, read_registry
+from lake.snapshot import unwrap_snapshot
 from lake.views.registry_tables import LIMITS, limits_schema
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import ingest
@@ -271,7 +272,7 @@ class TestSpreadsheets:
         note = "line 1 is left out as a title: 'Our pumps, 2026'\n" if text.startswith("Our") else ""
         assert devices("import", tmp_path / "devices.csv") == (0, f"{note}1 of 1 device changed\n")
         with lake.open(tmp_path / "lake") as here:
-            found = read_registry(here.snapshot())["pump-7"].values
+            found = read_registry(unwrap_snapshot(here.snapshot()))["pump-7"].values
         assert found == {"name": "A\u2028B", "expected": "no", "T.high": "80.5"}
 
     @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ from lake.derived import evaluation
 from lake.maintenance import hourly_rollup, summary_writer
 from lake.maintenance.file_replacement import INPUT_CHECK_INTERVAL_S
 from lake.maintenance.scheduler import Maintenance
+from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.worker.maintenance_thread import IDLE_S_MAX
 from tests.support.data.lake_log import AT_US
@@ -47,7 +48,7 @@ def test_summary_is_computed_exactly_if_it_is_kept(here, monkeypatch, series):
     monkeypatch.setattr(summary_writer, "ROWS_MIN", ROWS)
     here.commit({"readings": readings(ROWS, names=[f"n{number}" for number in range(series)], step_us=1)})
     here.maintain()
-    assert build_sql.call_count == len(here.snapshot().summaries("readings")) == (series <= SERIES_MAX)
+    assert build_sql.call_count == len(unwrap_snapshot(here.snapshot()).summaries("readings")) == (series <= SERIES_MAX)
 
 
 @pytest.mark.parametrize("is_overtaken", [False, True])

@@ -23,6 +23,7 @@ from lake.query.engine import QueryLimits, Relation, run_internal_query, run_que
 from lake.query.instance_setup import configure_instance
 from lake.query.macros.definitions import MACRO_NAMES, MACROS, get_macro_name
 from lake.query.syntax.sql_parser import parse_sql_to_json
+from lake.snapshot import unwrap_snapshot
 from lake.stores import spill
 from lake.tables.delta_files import read_file_list
 from tests.support.data.lake_rows import readings
@@ -83,7 +84,7 @@ def test_cached_instance_creates_each_macro_when_it_is_first_named(
     here: lake.Lake, made: list[str], is_checked: bool, timezone: str
 ) -> None:
     view = Relation("v", (), None, select="FROM hop(readings, INTERVAL 1 MINUTE, INTERVAL 2 MINUTE)", job="job")
-    relations = [here.snapshot().relation("readings"), view]
+    relations = [unwrap_snapshot(here.snapshot()).relation("readings"), view]
 
     def run(sql: str) -> list[object]:
         limits = QueryLimits(timezone=timezone)
@@ -147,7 +148,7 @@ def test_view_of_a_job_cannot_read_a_replaced_file(here: lake.Lake) -> None:
     file = _replace_file(here)
     view = Relation("old", (), None, select=f"FROM '{file}'", job="job")
     with pytest.raises(RejectError, match="disabled by configuration"):
-        run_query([here.snapshot().relation("readings"), view], "FROM old", keep=True)
+        run_query([unwrap_snapshot(here.snapshot()).relation("readings"), view], "FROM old", keep=True)
 
 
 def _replace_file(here: lake.Lake) -> Path:
@@ -305,7 +306,7 @@ def test_forked_child_inherits_no_cached_instance(here: lake.Lake) -> None:
 def test_internal_queries_share_one_instance_across_commits(here: lake.Lake, made: list[str]) -> None:
 
     def count(device: str = "pi4") -> int:
-        relation = here.snapshot().relation("readings")
+        relation = unwrap_snapshot(here.snapshot()).relation("readings")
         sql = "SELECT count(*) AS n FROM readings WHERE device = ?"
         return int(run_internal_query(relation, sql, [device], QueryLimits(9, 100_000_000)).dicts()[0]["n"])
 
@@ -325,7 +326,7 @@ def test_object_store_queries_share_one_instance_but_not_their_files(here: lake.
     for seq in range(2, 4):
         snapshot = here.snapshot()
         files = [f"s3://{file}" for file in snapshot.files("readings")]
-        columns = snapshot.columns("readings")
+        columns = unwrap_snapshot(snapshot).columns("readings")
         relations.append(Relation("readings", columns, files, filesystem=pyarrow.fs.LocalFileSystem()))
         here.commit({"readings": readings(10, seq=seq)})
     for relation, rows in ((relations[0], 10), (relations[1], 20), (relations[0], 10)):

@@ -24,6 +24,7 @@ import pytest
 import lake
 from lake.maintenance.scheduler import Maintenance
 from lake.query.engine import run_query
+from lake.snapshot import unwrap_snapshot
 from lake.staging.predicates import parse_predicate
 from lake.staging.row_deletion import plan_deletion
 from lake.tables import parquet_writer
@@ -123,7 +124,7 @@ def test_results_equal_those_of_native_duckdb_tables(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, place: str
 ) -> None:
     """Object store files are read through pyarrow, which prunes and orders in its own way."""
-    relations = [snapshot.relation(table) for table in _FILES]
+    relations = [unwrap_snapshot(snapshot).relation(table) for table in _FILES]
     if place == "store":
         relations = [
             dataclasses.replace(
@@ -148,7 +149,11 @@ def test_delete_removes_exactly_the_matching_rows(
 ) -> None:
     for table in _FILES:
         gone = plain.sql(f"SELECT id FROM {table} WHERE {where}").to_arrow_table()["id"].to_pylist()
-        found = plan_deletion(snapshot, table, [parse_predicate(table, where, (), snapshot.columns(table))])
+        found = plan_deletion(
+            unwrap_snapshot(snapshot),
+            table,
+            [parse_predicate(table, where, (), unwrap_snapshot(snapshot).columns(table))],
+        )
         assert (found.rows if found else 0) == len(gone), table
         rest = [value for part in found.removal.rest for value in part["id"].to_pylist()] if found else []
         partly = {value // 10 for value in gone}
@@ -192,7 +197,7 @@ def test_file_with_nan_has_no_parquet_or_delta_bounds_for_that_column(
             here.commit({"t": pa.table({"id": [at, at, at], "v": pa.array([1.0, _NAN, 3.0], kind)})})
         run_maintenance(Maintenance(here._commits))
         (file,) = here.snapshot().files("t")
-        listed = here.snapshot().file_list("t").to_pylist()
+        listed = unwrap_snapshot(here.snapshot()).file_list("t").to_pylist()
     assert [(each["min.id"], each.get("min.v"), each.get("max.v")) for each in listed] == [(0, None, None)]
     group = pq.ParquetFile(file).metadata.row_group(0)
     assert group.column(0).statistics.has_min_max
@@ -209,7 +214,7 @@ def test_floats_without_nan_keep_their_bounds(tmp_path: Path) -> None:
     with lake.open(tmp_path / "lake", create=True) as here:
         here.commit({"t": pa.table({"v": [1.0, None, 3.0]})})
         (file,) = here.snapshot().files("t")
-        (listed,) = here.snapshot().file_list("t").to_pylist()
+        (listed,) = unwrap_snapshot(here.snapshot()).file_list("t").to_pylist()
     assert (listed["min.v"], listed["max.v"]) == (1.0, 3.0)
     statistics: Any = pq.ParquetFile(file).metadata.row_group(0).column(0).statistics
     assert (statistics.min, statistics.max) == (1.0, 3.0)

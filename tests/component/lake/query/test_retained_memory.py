@@ -19,6 +19,7 @@ from lake.query import connection_cache
 from lake.query.caches import distinct_values
 from lake.query.deadline import QueryDeadline
 from lake.query.engine import QueryLimits, Relation, run_internal_query, run_query
+from lake.snapshot import unwrap_snapshot
 from tests.support.data.lake_rows import readings
 
 _SUM = "SELECT sum(value) AS total FROM readings"
@@ -41,7 +42,7 @@ def versions(tmp_path: Path) -> list[Relation]:
     """Four versions of `readings`. Each has the values 0 to 9, in a file of its own."""
     with lake.open(tmp_path / "lake", create=True) as here:
         here.commit({"readings": readings(10)})
-        first = here.snapshot().relation("readings")
+        first = unwrap_snapshot(here.snapshot()).relation("readings")
     (file,) = first.files
     return [replace(first, files=[shutil.copy(file, f"{file}.{number}.parquet")]) for number in range(4)]
 

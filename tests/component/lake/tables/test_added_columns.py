@@ -13,6 +13,7 @@ from deltalake.schema import PrimitiveType
 
 import lake
 from edgewater.errors import FencedError, LimitError, RejectError, StopError
+from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import (
     BUILTIN_TABLES,
@@ -50,7 +51,7 @@ def test_new_column_is_appended_and_null_in_older_rows(here: lake.Lake) -> None:
     here.commit({"t": pa.table({"b": ["x"], "a": [2]})})
     here.commit({"t": pa.table({"a": [3]})})
     assert _rows(here) == [{"a": 1, "b": None}, {"a": 2, "b": "x"}, {"a": 3, "b": None}]
-    assert [column.name for column in here.snapshot().columns("t")] == ["a", "b"]
+    assert [column.name for column in unwrap_snapshot(here.snapshot()).columns("t")] == ["a", "b"]
     assert _rows(here, first) == [{"a": 1, "b": None}]
     assert here.snapshot().query("SELECT a FROM t WHERE b = 'x'").arrow().to_pylist() == [{"a": 2}]
 
@@ -180,7 +181,7 @@ def test_builtin_table_from_an_older_release_gains_its_new_columns(
     with monkeypatch.context() as before:
         before.setitem(BUILTIN_TABLES, "dead_letters", old)
         here.commit({"dead_letters": pa.table({"reason": ["r1"]})})
-        assert "job" not in [column.name for column in here.snapshot().columns("dead_letters")]
+        assert "job" not in [column.name for column in unwrap_snapshot(here.snapshot()).columns("dead_letters")]
     sql = "SELECT reason, job FROM dead_letters ORDER BY reason"
     assert here.snapshot().query(sql).arrow().to_pylist() == [{"reason": "r1", "job": None}]
     assert here.snapshot().scan("dead_letters", columns=["job"])["job"].to_pylist() == [None]

@@ -12,6 +12,7 @@ import pytest
 import lake
 from edgewater.errors import RetryError, StopError
 from edgewater.system.backoff import Backoff
+from lake.snapshot import unwrap_snapshot
 from lake.staging import row_deletion
 from lake.staging.predicates import parse_predicate
 from lake.stores.storage import DirectoryStorage
@@ -107,7 +108,7 @@ def test_conflict_publishes_the_commit_of_a_dead_process_for_the_retry(here: lak
         (value,) = t.query("SELECT x FROM a WHERE id = 1").arrow()["x"].to_pylist()
         t.overwrite("a", pairs((1, f"{value}!")), where="id = 1")
 
-    begun = here.snapshot()
+    begun = unwrap_snapshot(here.snapshot())
     gone = row_deletion.plan_deletion(begun, "a", [parse_predicate("a", "id = 1", (), begun.columns("a"))])
     assert gone is not None
     here._commits.commit(here._commits.prepare({"a": pairs((1, "first"))}, removals={"a": gone.removal}))

@@ -22,6 +22,7 @@ from lake.devices.erasure import erase_device
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from lake.doctor.minute_advice import advise_on_minutes
 from lake.maintenance.scheduler import Maintenance
+from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PreparedTransaction
 from lake.user_transactions.minute_rebuild import MinuteRebuild
@@ -113,7 +114,14 @@ def test_filters_on_the_view_skip_the_files_of_other_times_and_devices(here: lak
     end = us_to_datetime(START_US + 60 * MINUTE_US)
     sql = "SELECT sum(sum) AS total FROM readings_1m WHERE device = 'pi4'"
     assert here.query(f"{sql} AND minute < ?", [end]).dicts() == [{"total": 45}]
-    assert len(here.snapshot().relation("readings_1m", [("device", "=", "pi4"), ("minute", "<", end)]).files) == 1
+    assert (
+        len(
+            unwrap_snapshot(here.snapshot())
+            .relation("readings_1m", [("device", "=", "pi4"), ("minute", "<", end)])
+            .files
+        )
+        == 1
+    )
     with pytest.raises(RejectError):
         here.query(sql)
 
@@ -123,7 +131,7 @@ def test_earlier_snapshots_are_read_as_they_were(here: lake.Lake) -> None:
     with here.transaction() as transaction:
         transaction.delete("readings_1m", "minute < ?", [us_to_datetime(START_US - MINUTE_US)])
     numbers = [lone, switch(here, "view"), switch(here, "table"), switch(here, "view")]
-    snapshots = [here.snapshot(number) for number in numbers]
+    snapshots = [unwrap_snapshot(here.snapshot(number)) for number in numbers]
     assert [snapshot.minutes_are_view for snapshot in snapshots] == [False, True, False, True]
     assert [snapshot.scan("readings_1m").num_rows for snapshot in snapshots] == [11, 10, 10, 10]
 
@@ -240,9 +248,9 @@ class TestOtherWriters:
         switch(here, "view")
         write_as_older_release(here, readings(1, device="old"))
         assert [count for count, _ in list_minutes(here)] == [1] * 11
-        assert "an older release has written 1 file" in advise_on_minutes(here.snapshot(), START_US)
+        assert "an older release has written 1 file" in advise_on_minutes(unwrap_snapshot(here.snapshot()), START_US)
         assert switch(here, "view")
-        assert (count_plain_rows(here), here.snapshot().minutes_are_view) == (0, True)
+        assert (count_plain_rows(here), unwrap_snapshot(here.snapshot()).minutes_are_view) == (0, True)
 
     def test_period_deletion_and_erasure_reach_the_view(self, here: lake.Lake, clock: ManualClock) -> None:
         switch(here, "view")
@@ -289,7 +297,7 @@ class TestAdvice:
 
     @pytest.mark.parametrize("reason", ["small", "dense", "retention", "older minutes"])
     def test_view_is_not_recommended(self, here: lake.Lake, monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
-        assert advise_on_minutes(here.snapshot(), START_US)
+        assert advise_on_minutes(unwrap_snapshot(here.snapshot()), START_US)
         if reason == "small":
             monkeypatch.setattr("lake.doctor.minute_advice.SAVED_BYTES_MIN", 1_000_000)
         elif reason == "dense":
@@ -298,7 +306,7 @@ class TestAdvice:
             here.maintain({"readings": YEAR_S})
         else:
             here.commit({"readings": readings(1, seq=2), "readings_1m": partials_from(at_times(START_US - DAY_US))})
-        assert not advise_on_minutes(here.snapshot(), START_US)
+        assert not advise_on_minutes(unwrap_snapshot(here.snapshot()), START_US)
 
     def test_worker_notes_the_advice_until_it_is_followed(self, tmp_path: Path) -> None:
         with open_commits(tmp_path / "lake", create=True) as commits:

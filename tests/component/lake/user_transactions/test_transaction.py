@@ -10,6 +10,7 @@ import pytest
 
 import lake
 from edgewater.errors import LimitError, RejectError
+from lake.snapshot import unwrap_snapshot
 from lake.staging import row_deletion
 from lake.staging.predicates import parse_predicate
 from lake.tables.aggregate import partials_from
@@ -73,8 +74,8 @@ def test_delete_leaves_files_without_a_match_untouched(here: lake.Lake, monkeypa
 
 
 def test_per_file_match_counts_equal_those_of_a_single_query(here: lake.Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    conditions = [parse_predicate("a", "id IN (1, 2, 4)", (), here.snapshot().columns("a"))]
-    snapshot = here.snapshot()
+    conditions = [parse_predicate("a", "id IN (1, 2, 4)", (), unwrap_snapshot(here.snapshot()).columns("a"))]
+    snapshot = unwrap_snapshot(here.snapshot())
     at_once = row_deletion._count_matches(snapshot, "a", snapshot.file_list("a"), conditions)
     monkeypatch.setattr(snapshot, "files", lambda table: ["s3://bucket/file"])
     assert row_deletion._count_matches(snapshot, "a", snapshot.file_list("a"), conditions) == at_once

@@ -18,6 +18,7 @@ from edgewater.errors import RejectError
 from lake.derived.planner import plan_in_snapshot
 from lake.maintenance import summary_writer
 from lake.query.engine import run_query
+from lake.snapshot import unwrap_snapshot
 from lake.snapshots.saved_queries import JOB_TABLES, SCHEMA
 from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.views import wide_range
@@ -96,7 +97,7 @@ def test_appended_row_without_provenance_wins_in_wide_latest_and_minutes(here: l
 
 def query_candidates(opened: lake.Lake) -> list[dict[str, Any]]:
     snapshot = opened.snapshot()
-    relations, select = build_candidates(snapshot, "readings", snapshot.files("readings"))
+    relations, select = build_candidates(unwrap_snapshot(snapshot), "readings", snapshot.files("readings"))
     return run_query(relations, f"FROM ({select}) ORDER BY ALL", is_checked=True).dicts()
 
 
@@ -116,7 +117,7 @@ def test_summaries_have_the_same_candidates_as_their_files(here: lake.Lake, seed
 
     here.maintain()
 
-    assert len(here.snapshot().summaries("readings")) == 3
+    assert len(unwrap_snapshot(here.snapshot()).summaries("readings")) == 3
     assert query_candidates(here) == expected
 
 
@@ -131,7 +132,7 @@ def test_old_file_with_a_summary_is_not_read(here: lake.Lake, monkeypatch: pytes
     Path(old).write_bytes(b"")
     assert here.query(VALUES).dicts() == [{"device": "running", "value": 204}, {"device": "stopped", "value": 19}]
     assert here.query("SELECT x FROM wide ORDER BY ts DESC LIMIT 1").dicts() == [{"x": 204}]
-    assert here.snapshot().devices() == ["running", "stopped"]
+    assert unwrap_snapshot(here.snapshot()).devices() == ["running", "stopped"]
 
 
 def test_old_summary_without_a_row_that_is_ahead_is_used_and_taken_over(here: lake.Lake, tmp_path: Path) -> None:
@@ -142,7 +143,7 @@ def test_old_summary_without_a_row_that_is_ahead_is_used_and_taken_over(here: la
     Path(here.snapshot().files("readings")[0]).write_bytes(b"")
     assert here.query(VALUES).dicts() == [{"device": "a", "value": 19}]
     assert here.maintain() == ["readings: took over the summary of a file of 20 rows"]
-    assert [*here.snapshot().summaries("readings").values()] == [str(summary)]
+    assert [*unwrap_snapshot(here.snapshot()).summaries("readings").values()] == [str(summary)]
 
 
 def test_damaged_summary_is_named_and_can_be_deleted(here: lake.Lake, tmp_path: Path) -> None:
@@ -156,7 +157,7 @@ def test_damaged_summary_is_named_and_can_be_deleted(here: lake.Lake, tmp_path: 
     shutil.rmtree(tmp_path / "summaries")
     assert here.query(VALUES).dicts() == [{"device": "a", "value": 19}]
     here.maintain()
-    assert len(here.snapshot().summaries("readings")) == 1
+    assert len(unwrap_snapshot(here.snapshot()).summaries("readings")) == 1
 
 
 def test_summary_is_deleted_with_its_data_file(here: lake.Lake, tmp_path: Path) -> None:
@@ -181,7 +182,7 @@ def test_maintenance_passes_over_files_that_it_cannot_summarize(here: lake.Lake)
     too_many, damaged = here.maintain()
     assert "too many different readings" in too_many
     assert "cannot summarize" in damaged
-    assert not here.snapshot().summaries("readings")
+    assert not unwrap_snapshot(here.snapshot()).summaries("readings")
 
 
 @pytest.mark.parametrize(
@@ -194,12 +195,12 @@ def test_maintenance_passes_over_files_that_it_cannot_summarize(here: lake.Lake)
 def test_table_or_saved_query_named_latest_hides_the_view(here: lake.Lake, own: dict[str, pa.Table]) -> None:
     here.commit(series("a", range(2)) | own)
     assert here.query("FROM latest").dicts() == [{"mine": 1}]
-    plan = plan_in_snapshot(here.snapshot(), "copy", "FROM latest")
+    plan = plan_in_snapshot(unwrap_snapshot(here.snapshot()), "copy", "FROM latest")
     assert "readings" not in {scan.source.name for scan in plan.scans}
 
 
 def test_plan_of_a_derived_table_reads_the_tables_behind_latest(here: lake.Lake) -> None:
-    plan = plan_in_snapshot(here.snapshot(), "copy", "FROM latest")
+    plan = plan_in_snapshot(unwrap_snapshot(here.snapshot()), "copy", "FROM latest")
     assert {scan.source.name for scan in plan.scans} == {"readings", "readings_text"}
     # An earlier row becomes the latest when that is deleted, so no time bounds the input.
     assert all(scan.reach is None for scan in plan.scans)

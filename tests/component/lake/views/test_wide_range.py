@@ -15,6 +15,7 @@ import lake
 from edgewater.errors import RejectError
 from lake.planner.name_resolution import prepare_query
 from lake.query.engine import QueryLimits, run_query
+from lake.snapshot import unwrap_snapshot
 from lake.snapshots.saved_queries import JOB_TABLES, SCHEMA
 from lake.tables.schema import READINGS
 from lake.views import wide_range
@@ -78,7 +79,7 @@ def test_limited_query_reads_only_the_files_of_its_answer(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, sql: str, parameters: Any, files: int
 ) -> None:
     expected = plain.sql(sql, params=parameters).to_arrow_table()
-    prepared = prepare_query(snapshot, sql, parameters, QueryLimits())
+    prepared = prepare_query(unwrap_snapshot(snapshot), sql, parameters, QueryLimits())
     assert run_query(*prepared).arrow().to_pylist() == expected.to_pylist()
     assert [len(relation.files or []) for relation in prepared[0] if relation.name == "readings"] == [files]
 
@@ -145,7 +146,7 @@ def test_error_in_a_filter_is_reported_for_the_users_text(snapshot: lake.Snapsho
 
 
 def test_probes_count_against_the_time_limit(snapshot: lake.Snapshot) -> None:
-    limits = prepare_query(snapshot, "FROM wide LIMIT 1", None, QueryLimits(100))[3]
+    limits = prepare_query(unwrap_snapshot(snapshot), "FROM wide LIMIT 1", None, QueryLimits(100))[3]
     assert limits.timeout_s == 100
     assert limits.remaining_s is not None
     assert limits.remaining_s < 100

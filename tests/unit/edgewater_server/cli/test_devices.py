@@ -15,6 +15,7 @@ from edgewater.status.ingest import DevicesStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.cli.devices import add_devices_command
 from lake.devices.last_seen import list_seen_devices
+from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import readings
 
@@ -80,6 +81,6 @@ def test_devices_without_a_lake_succeeds_and_suggests_next_steps(
 def test_large_lake_is_counted_only_since_a_reported_time(stack: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lake.devices.last_seen.ROWS_READ_MAX", 1)
     with lake.open(stack / "lake") as here:
-        devices, since = list_seen_devices(here.snapshot())
+        devices, since = list_seen_devices(unwrap_snapshot(here.snapshot()))
     assert sorted(device.rows for device in devices.values()) == [0, 3]
     assert since is not None

@@ -11,6 +11,7 @@ import pytest
 import lake
 from lake.query.caches import per_file_cache
 from lake.query.engine import QueryLimits, run_internal_query
+from lake.snapshot import unwrap_snapshot
 from tests.support.data.lake_rows import readings
 
 LIMITS = QueryLimits(30.0, 500_000_000)
@@ -41,7 +42,7 @@ def read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 def counted(snapshot: lake.Snapshot, device: str = "pi4") -> list[int]:
     """Return the number of rows of `device` in each file that has any."""
-    relation, live = snapshot.relation("readings"), snapshot.files("readings")
+    relation, live = unwrap_snapshot(snapshot).relation("readings"), snapshot.files("readings")
     found: pa.Table = per_file_cache.query_per_file(relation, live, "count(*) AS rows", "device = ?", [device], LIMITS)
     return [count for count in found["rows"].to_pylist() if count]
 
