@@ -29,7 +29,7 @@ from edgewater_server.stack.stack import Stack
 _EPOCH = 911_234_005_414_707_205
 _FUNCTION = '''
 """Ten readings a second."""
-from edge_agent import every
+from edgewater import every
 
 
 @every(1.0)

@@ -12,7 +12,7 @@ import random
 import time
 from array import array
 
-from edge_agent import every, readings
+from edgewater import every, readings
 
 RATE = int(os.environ.get("BULK_RATE", "100000"))
 ROWS = int(os.environ.get("BULK_ROWS", "1000"))

@@ -160,7 +160,7 @@ def _format_load_error(file: Path, error: BaseException) -> str:
     location = f"{candidates[-1].filename}:{candidates[-1].lineno}" if candidates else str(file)
     if isinstance(error, EdgewaterError):
         return f"{location}: {error}"
-    if isinstance(error, ImportError):
+    if isinstance(error, ModuleNotFoundError):
         text = f"{location}: {type(error).__name__}: {error}; "
         return text + "install it where the job runs, or put it beside the file"
     return f"{location}: {type(error).__name__}: {error}; {_FIX_HINT}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import importlib
 import os
 
-from edge_agent import every
+from edgewater import every
 from tests.support.faults.chaos_runs import WAVE, Run
 
 # Function processes ignore PYTHONPATH, which is how the agent gets its movable clock, so import it here.

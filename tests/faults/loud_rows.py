@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 
-from edge_agent import every
+from edgewater import every
 from tests.support.faults.chaos_runs import Run
 
 NAMES = 10

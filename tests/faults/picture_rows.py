@@ -11,7 +11,7 @@ import random
 import uuid
 from array import array
 
-from edge_agent import every
+from edgewater import every
 from tests.faults import known_rows
 
 _RUN = uuid.uuid4().hex

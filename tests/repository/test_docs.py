@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import edgewater.testing
-from edge_agent import FunctionKit
 from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import COMMANDS
 from edgewater.settings.loading import get_declared_fields
 from edgewater.settings.sections import import_settings_class
+from edgewater.testing import FunctionKit
 from edgewater_server.alarms.definition import conditions as alarm_conditions
 from edgewater_server.alarms.definition import keys as alarm_keys
 from edgewater_server.alarms.definition import receiver_config

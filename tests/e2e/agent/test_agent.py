@@ -26,7 +26,7 @@ from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "pump-7"
 COUNTING = """
-from edge_agent import every
+from edgewater import every
 
 count = 0
 
@@ -216,7 +216,7 @@ def test_draining_agent_exits_at_once_on_a_second_sigint(tmp_path: Path, embedde
 
 @pytest.mark.extended
 def test_busy_function_process_ends_when_the_agent_is_killed(tmp_path: Path, embedded_mqtt: Any) -> None:
-    busy = "from edge_agent import every\n@every(0.01)\ndef busy():\n    while True: pass\n"
+    busy = "from edgewater import every\n@every(0.01)\ndef busy():\n    while True: pass\n"
     agent = Agent(tmp_path, url(embedded_mqtt), file=busy)
     agent.start()
     status = until(lambda: next((s for s in [agent.status()] if s and s["functions"][0]["state"] == "running"), None))
@@ -252,7 +252,7 @@ def test_agent_delivers_every_batch_over_mqtt_5(tmp_path: Path, mosquitto: Any) 
 
 def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = (
-        "import os\nfrom array import array\nfrom edge_agent import every, readings\n@every(0.001)\ndef flood():\n"
+        "import os\nfrom array import array\nfrom edgewater import every, readings\n@every(0.001)\ndef flood():\n"
         "    noise = array('d', os.urandom(80000))\n"
         "    times = array('q', [1_700_000_000_000_000]) * 10000\n"
         "    return readings(ts=times, names=['a'], codes=array('B', bytes(10000)), values=noise)\n"

@@ -14,7 +14,7 @@ from tests.support.wait import DEADLINE_S, until
 
 LARGE = """
 import random
-from edge_agent import every
+from edgewater import every
 
 @every(3600, stream="large")
 def large():
@@ -27,7 +27,7 @@ def small():
 
 PICTURES = """
 import random
-from edge_agent import every
+from edgewater import every
 
 @every(3600, stream="camera")
 def camera():

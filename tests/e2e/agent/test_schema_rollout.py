@@ -21,7 +21,7 @@ from tests.support.wait import DEADLINE_S, until
 OLD_ROWS, NEW_ROWS = 40, 10
 
 FUNCTION = """
-from edge_agent import every
+from edgewater import every
 
 numbers = iter(range({rows}))
 
@@ -41,7 +41,7 @@ WRONG = (
 )
 BAD = (
     """
-from edge_agent import every
+from edgewater import every
 
 values = iter(range(5))
 

@@ -27,7 +27,7 @@ FUNCTION = """
 import sys
 from datetime import datetime
 
-from edge_agent import every
+from edgewater import every
 
 # Function processes ignore PYTHONPATH, and Debian's Python has its own sitecustomize module.
 sys.path.insert(0, {clock!r})

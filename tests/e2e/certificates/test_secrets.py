@@ -20,7 +20,7 @@ SECRET = "Xq7Secret9vLp"  # noqa: S105 - what the test looks for
 FUNCTION = """
 import os
 
-from edge_agent import every
+from edgewater import every
 
 
 @every(0.5)

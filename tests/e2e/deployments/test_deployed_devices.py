@@ -34,7 +34,7 @@ from tests.support.wait import DEADLINE_S, until
 pytestmark = pytest.mark.extended
 
 HOST = "127.0.0.1"
-METER = "from edge_agent import every\n\n@every(0.1)\ndef meter():\n    return {'watts': 1.0}\n"
+METER = "from edgewater import every\n\n@every(0.1)\ndef meter():\n    return {'watts': 1.0}\n"
 BACKLOG = """\
 import random
 from edgewater import every
@@ -55,7 +55,7 @@ BOILER = """\
 import hashlib
 from pathlib import Path
 
-from edge_agent import every
+from edgewater import every
 from edgewater import config
 
 DIGEST = hashlib.sha256(Path("model.bin").read_bytes()).hexdigest()

@@ -27,7 +27,7 @@ from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
 CALM = """
-from edge_agent import every
+from edgewater import every
 
 @every(0.05)
 def calm():

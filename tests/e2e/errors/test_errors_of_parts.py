@@ -24,12 +24,12 @@ class TestFunctionFile:
     @pytest.mark.parametrize(
         ("text", "words"),
         [
-            ("from edge_agent import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n", "boiler.py:4"),
-            ("from edge_agent import every\n\n1 / 0\n", "boiler.py:3"),
+            ("from edgewater import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n", "boiler.py:4"),
+            ("from edgewater import every\n\n1 / 0\n", "boiler.py:3"),
             ("def boiler():\n    return 3\n", "boiler.py"),
-            ("from edge_agent import evry\n", "boiler.py:1"),
+            ("from edgewater import evry\n", "boiler.py:1"),
             ("import numpie\n", "boiler.py:1"),
-            ("from edge_agent import every\n\n@every('soon')\ndef boiler():\n    return 3\n", "boiler.py:3"),
+            ("from edgewater import every\n\n@every('soon')\ndef boiler():\n    return 3\n", "boiler.py:3"),
         ],
         ids=["syntax", "raises", "nothing declared", "mistyped import", "missing module", "wrong interval"],
     )
@@ -45,7 +45,7 @@ class TestFunctionFile:
         replace(failed, err=failed.err.replace("\n    Traceback", "\n", 1)).says(1, words)
 
     def test_functions_check_reports_the_line_of_a_syntax_error(self, tmp_path: Path) -> None:
-        (tmp_path / "boiler.py").write_text("from edge_agent import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n")
+        (tmp_path / "boiler.py").write_text("from edgewater import every\n\n@every(1.0)\ndef boiler(:\n    return 3\n")
         mistake(tmp_path, "functions", "check", "boiler.py").says(1, "boiler.py:4")
 
     def test_functions_new_rejects_an_invalid_name_and_never_overwrites_a_file(self, tmp_path: Path) -> None:
@@ -59,11 +59,11 @@ class TestJobFile:
     @pytest.mark.parametrize(
         ("text", "words"),
         [
-            ("from stream_jobs import Job\n\njob = Job('alarms'\n", "alarms.py:3"),
-            ("from stream_jobs import Job\n\n1 / 0\n", "alarms.py:3"),
+            ("from edgewater import Job\n\njob = Job('alarms'\n", "alarms.py:3"),
+            ("from edgewater import Job\n\n1 / 0\n", "alarms.py:3"),
             ("x = 1\n", "alarms.py declares no job"),
-            ("from stream_jobs import Job\n\njob = Job('alarms')\n", "has nothing to do"),
-            ("from stream_jobs import Jbo\n", "alarms.py:1"),
+            ("from edgewater import Job\n\njob = Job('alarms')\n", "has nothing to do"),
+            ("from edgewater import Jbo\n", "alarms.py:1"),
         ],
         ids=["syntax", "raises", "no job", "no step", "mistyped import"],
     )
@@ -181,7 +181,7 @@ def test_command_with_a_missing_library_names_the_package_and_its_extra(
     with lake.open(tmp_path / "edgewater-data" / "lake", create=True) as here:
         here.commit({"readings": readings(1)})
     (tmp_path / "job.py").write_text(
-        "from stream_jobs import Job\n\njob = Job('mine')\n\n\n@job.step(stream='readings', table='mine')\n"
+        "from edgewater import Job\n\njob = Job('mine')\n\n\n@job.step(stream='readings', table='mine')\n"
         "def copy(rows):\n    return rows\n"
     )
     found = mistake(tmp_path, *command, code=f"import sys\nsys.modules[{missing!r}] = None")

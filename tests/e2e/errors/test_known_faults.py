@@ -33,7 +33,7 @@ time = "at"
 timezone = "Europe/Berlin"
 """
 FILTERS = """
-from edge_agent import on_topic
+from edgewater import on_topic
 
 @on_topic("hall/#", stream="everything")
 def everything(message):
@@ -45,7 +45,7 @@ def energy(message):
 """
 TIMES = """
 import time
-from edge_agent import every
+from edgewater import every
 
 @every(60)
 def in_seconds():

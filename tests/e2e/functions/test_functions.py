@@ -19,7 +19,7 @@ from tests.support.wait import DEADLINE_S, until
 
 DEVICE = "shed-3"
 CHAIN = """
-from edge_agent import every, on_stream, on_topic
+from edgewater import every, on_stream, on_topic
 
 @on_topic("sensors/+/temperature")
 def temperature(message):
@@ -142,7 +142,7 @@ def test_message_that_crashes_a_function_is_counted_as_missed_and_not_redelivere
 ) -> None:
     text = """
 import os
-from edge_agent import on_topic
+from edgewater import on_topic
 
 @on_topic("work/#")
 def worker(message):
@@ -177,7 +177,7 @@ def test_queue_of_a_stuck_function_is_bounded_and_other_functions_keep_running(
 ) -> None:
     text = """
 import time
-from edge_agent import every, on_topic
+from edgewater import every, on_topic
 
 @on_topic("flood")
 def stuck(message):
@@ -208,8 +208,8 @@ def alive():
 def test_function_that_closes_a_stream_cycle_across_files_is_stopped(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
-    one = 'from edge_agent import on_stream\n@on_stream("a", stream="b")\ndef one(rows): pass\n'
-    two = 'from edge_agent import on_stream\n@on_stream("b", stream="a")\ndef two(rows): pass\n'
+    one = 'from edgewater import on_stream\n@on_stream("a", stream="b")\ndef one(rows): pass\n'
+    two = 'from edgewater import on_stream\n@on_stream("b", stream="a")\ndef two(rows): pass\n'
     with agent(tmp_path, broker.port, one, two) as product:
         until(lambda: sorted(state["state"] for state in states(product).values()) == ["running", "stopped"])
         stopped = next(state for state in states(product).values() if state["state"] == "stopped")
@@ -221,7 +221,7 @@ def test_function_that_closes_a_stream_cycle_across_files_is_stopped(
 def test_device_report_includes_a_function_error_and_its_location(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
-    text = "from edge_agent import every\n@every(0.1)\ndef broken():\n    raise ValueError('no sensor')\n"
+    text = "from edgewater import every\n@every(0.1)\ndef broken():\n    raise ValueError('no sensor')\n"
     with agent(tmp_path, broker.port, text) as product:
         until(lambda: responder.reports, what="a report")
         until(lambda: any("no sensor" in report.problem for report in responder.reports), what="the problem")
@@ -236,8 +236,8 @@ def test_device_report_includes_a_function_error_and_its_location(
         ("import edge_agent\nx = 1 / 0\n", "functions_0.py:2: ZeroDivisionError"),
         ("import edge_agent\nimport nothing_like_it\n", "functions_0.py:2: ModuleNotFoundError"),
         ("x = 1\n", "@every(10)"),
-        ("from edge_agent import every\n@every(0)\ndef f(): pass\n", "functions_0.py:2"),
-        ("from edge_agent import on_topic\n@on_topic('a/#/b')\ndef f(m): pass\n", "'#' must be the whole last level"),
+        ("from edgewater import every\n@every(0)\ndef f(): pass\n", "functions_0.py:2"),
+        ("from edgewater import on_topic\n@on_topic('a/#/b')\ndef f(m): pass\n", "'#' must be the whole last level"),
         ("import os\nos._exit(3)\n", "ended with status 3"),
         ("raise SystemExit('bye')\n", "SystemExit: bye"),
     ],
@@ -255,7 +255,7 @@ def test_agent_exits_1_with_the_cause_when_its_only_file_cannot_be_loaded(
 def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(
     tmp_path: Path, broker: Any, responder: Acknowledger
 ) -> None:
-    good = "from edge_agent import every\n@every(0.1)\ndef good(): return 1\n"
+    good = "from edgewater import every\n@every(0.1)\ndef good(): return 1\n"
     with agent(tmp_path, broker.port, "raise OSError('no bus')\n", good) as product:
         until(lambda: rows(responder, "readings"), what="rows of the good file")
         until(lambda: any("no bus" in state["last_error"] for state in states(product).values()), what="the error")
@@ -264,7 +264,7 @@ def test_agent_keeps_running_when_one_of_two_files_cannot_be_loaded(
 
 RELOADED = """
 import pathlib, time
-from edge_agent import on_topic
+from edgewater import on_topic
 
 while pathlib.Path(__file__).with_name("hold").exists():
     pathlib.Path(__file__).with_name("loading").touch()

@@ -246,7 +246,7 @@ def test_app_error_returns_500_with_a_logged_id_and_a_crashed_app_restarts(tmp_p
 @pytest.mark.extended
 def test_agent_serves_two_apps_on_consecutive_ports_alongside_a_timer_function(tmp_path: Path) -> None:
     (tmp_path / "both.py").write_text(
-        "from edge_agent import every\n@every(0.1)\ndef tank():\n    return 1\n"
+        "from edgewater import every\n@every(0.1)\ndef tank():\n    return 1\n"
         "def application(environ, start_response):\n    start_response('200 OK', [])\n    return [b'both']\n"
     )
     port = find_free_ports("127.0.0.1", 2)

@@ -21,7 +21,7 @@ from tests.support.wait import DEADLINE_S, until
 
 PYTHON = str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]  # of the environment's origin
 FUNCTION = """
-from edge_agent import every
+from edgewater import every
 
 @every(0.1)
 def boiler():

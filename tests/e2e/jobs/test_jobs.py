@@ -32,7 +32,7 @@ from tests.support.wait import until
 
 HIGH = """
 import pyarrow.compute as pc
-from stream_jobs import Job
+from edgewater import Job
 
 job = Job("high")
 

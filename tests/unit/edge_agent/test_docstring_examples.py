@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-import edge_agent
+from edgewater import Message, every, on_stream, on_topic, readings
+from edgewater.testing import FunctionKit
 
 
-@pytest.mark.parametrize("name", edge_agent.__all__)
-def test_public_name_has_an_example_that_passes(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("documented", [FunctionKit, Message, every, on_stream, on_topic, readings])
+def test_public_name_has_an_example_that_passes(documented, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    # Users never construct Readings themselves, so its example is that of readings().
-    documented = edge_agent.readings if name == "Readings" else getattr(edge_agent, name)
+    name = documented.__name__
     example = doctest.DocTestParser().get_doctest(documented.__doc__, {"__name__": "example"}, name, None, None)
 
     try:

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from edge_agent import FunctionKit
 from edge_agent.functions import ipc_messages as frames
 from edge_agent.functions.loader import load_file
 from edge_agent.functions.runner.function_runner import FunctionRunner
 from edgewater.errors import EdgewaterError, RejectError, StopError
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
+from edgewater.testing import FunctionKit
 
 Make = Callable[..., FunctionKit]
 HEAD = "from edgewater import child, continuous, every, on_stream, on_topic, readings, state_dir\n"
@@ -365,7 +365,7 @@ def test_kit_and_function_process_produce_the_same_rows(make: Make, tmp_path: Pa
 
 
 def test_module_without_a_file_is_accepted_as_a_source() -> None:
-    from edge_agent import every
+    from edgewater import every
 
     module = types.ModuleType("by_hand")
 

@@ -55,9 +55,9 @@ def test_health_check_of_images_is_a_program() -> None:
     assert "live|ready" in run_python("-m", "edgewater.probe").stderr
 
 
-def test_load_check_loads_a_function_with_the_first_releases_import(tmp_path: Path) -> None:
+def test_load_check_is_a_program_that_loads_a_function(tmp_path: Path) -> None:
     file = tmp_path / "room.py"
-    file.write_text("from edge_agent import every\n\n@every(1.0)\ndef room():\n    return {'a': 1}\n")
+    file.write_text("from edgewater import every\n\n@every(1.0)\ndef room():\n    return {'a': 1}\n")
 
     result = run_python("-m", "edge_agent.install.load_check", file)
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent import FunctionKit
 from edge_agent.cli.functions import validate_module_name
+from edgewater.testing import FunctionKit
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 

@@ -49,7 +49,7 @@ def test_new_fails_if_the_directory_is_missing(tmp_path: Path, capsys: pytest.Ca
 def test_check_lists_steps_tables_and_streams(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "house.py"
     path.write_text(
-        "from stream_jobs import Job\n"
+        "from edgewater import Job\n"
         "job = Job('house', {'gas': {'ts': 'timestamp', 'level': 'int64'}})\n"
         "job.step(stream='gas', tables=('a', 'b'))(lambda rows: None)\n"
         "@job.step(stream='doors', table='c')\n"
@@ -70,7 +70,7 @@ def test_check_lists_steps_tables_and_streams(tmp_path: Path, capsys: pytest.Cap
 def test_check_prints_the_plan_of_each_table(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "plans.py"
     path.write_text(
-        "from stream_jobs import Job\n"
+        "from edgewater import Job\n"
         "job = Job('plans')\n"
         "job.step(stream='readings', table='totals', key='device')(lambda row, state: None)\n"
         "job.sql('high', 'FROM readings WHERE value > 9')\n"

@@ -37,7 +37,7 @@ from tests.support.fakes.worker_fakes import ALL_MINE, COUNTING_JOB, NOW_US, epo
 
 _JOB = """
 import pyarrow.compute as pc
-from stream_jobs import Job
+from edgewater import Job
 
 job = Job("alerts")
 

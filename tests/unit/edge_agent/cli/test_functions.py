@@ -83,10 +83,11 @@ class TestCheck:
             ("x = 'open\n", "bad.py:1: SyntaxError"),
             ("\n\n1 / 0\n", "bad.py:3: ZeroDivisionError: division by zero"),
             ("x = 1\n", "bad.py declares no function; put @every(10)"),
-            ("from edge_agent import evry\n", "bad.py:1: ImportError"),
-            ("from edge_agent import every\n@every\ndef f(): pass\n", "as @every(10)"),
-            ("from edge_agent import every\n@every(1)\ndef f(x): pass\n", "bad.py:2: function f takes 1 argument,"),
-            ("from edge_agent import on_stream\n@on_stream('readings')\ndef f(x): pass\n", "forever"),
+            ("from edge_agent import every\n", "bad.py:1: ImportError: cannot import name 'every' from 'edge_agent'"),
+            ("from edgewater import evry\n", "bad.py:1: ImportError"),
+            ("from edgewater import every\n@every\ndef f(): pass\n", "as @every(10)"),
+            ("from edgewater import every\n@every(1)\ndef f(x): pass\n", "bad.py:2: function f takes 1 argument,"),
+            ("from edgewater import on_stream\n@on_stream('readings')\ndef f(x): pass\n", "forever"),
             ("import os\nos._exit(4)\n", "cannot load: ended with status 4"),
             ("import sys\nsys.exit(4)\n", "bad.py:2: SystemExit: 4"),
             ("x = '\0'\n", "bad.py"),
@@ -109,7 +110,7 @@ class TestCheck:
 
     def test_functions_are_listed_without_being_called(self, here: Path, capsys: pytest.CaptureFixture[str]) -> None:
         (here / "quiet.py").write_text(
-            "from edge_agent import every, on_stream, on_topic\nprint('loading')\n"
+            "from edgewater import every, on_stream, on_topic\nprint('loading')\n"
             "@every(0.001, stream='s')\ndef f(): open('called', 'w')\n"
             "@on_topic('a/#')\ndef g(m): pass\n@on_stream('s')\ndef h(rows): pass\n"
             "def app(environ, start_response): pass\n"

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-import edge_agent
 from edge_agent.functions.api import every, get_declaration, readings
 from edge_agent.functions.ipc_messages import FunctionBatch
 from edge_agent.functions.loader import load_builtin, load_file
@@ -21,6 +20,7 @@ from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.columns import Column
 from lake.stores.paths import check_table_name
+from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 
 TS = 1_700_000_000_000_000
@@ -231,7 +231,7 @@ class TestLoader:
         return load_file(path)
 
     def test_load_file_lists_functions_in_order_with_the_file_digest_as_version(self, tmp_path: Path) -> None:
-        text = "from edge_agent import every\n@every(1)\ndef b(): pass\n@every(2)\ndef a(): pass\ndef c(): pass\n"
+        text = "from edgewater import every\n@every(1)\ndef b(): pass\n@every(2)\ndef a(): pass\ndef c(): pass\n"
         program = self.load(tmp_path, text)
         assert list(program.functions) == ["b", "a"]
         assert program.version.hex() != self.load(tmp_path, text + "#\n").version.hex()
@@ -240,18 +240,18 @@ class TestLoader:
 
     def test_file_can_import_sibling_modules_without_redeclaring_their_functions(self, tmp_path: Path) -> None:
         (tmp_path / "neighbour_of_tank.py").write_text(
-            "from edge_agent import every\nLEVEL = 3\n@every(1)\ndef other(): pass\n"
+            "from edgewater import every\nLEVEL = 3\n@every(1)\ndef other(): pass\n"
         )
         program = self.load(
             tmp_path,
-            "from edge_agent import every\nfrom neighbour_of_tank import LEVEL, other\n"
+            "from edgewater import every\nfrom neighbour_of_tank import LEVEL, other\n"
             "@every(1)\ndef tank(): return {'level': LEVEL}\n",
         )
         assert list(program.functions) == ["tank"]
         assert program.functions["tank"].call() == {"level": 3}
 
     def test_load_file_does_not_run_the_main_block(self, tmp_path: Path) -> None:
-        text = "from edge_agent import every\n@every(1)\ndef f(): pass\nif __name__ == '__main__': raise SystemExit\n"
+        text = "from edgewater import every\n@every(1)\ndef f(): pass\nif __name__ == '__main__': raise SystemExit\n"
         assert list(self.load(tmp_path, text).functions) == ["f"]
 
     def test_file_without_functions_is_rejected_with_a_hint(self, tmp_path: Path) -> None:
@@ -259,7 +259,7 @@ class TestLoader:
             self.load(tmp_path, "def f(): pass\n")
 
     def test_unknown_function_name_is_rejected_with_the_available_names(self, tmp_path: Path) -> None:
-        program = self.load(tmp_path, "from edge_agent import every\n@every(1)\ndef f(): pass\n")
+        program = self.load(tmp_path, "from edgewater import every\n@every(1)\ndef f(): pass\n")
         assert program.get_function("")[0] == "f"
         with pytest.raises(RejectError, match="declares f"):
             program.get_function("g")
@@ -271,20 +271,6 @@ class TestLoader:
 
 
 class TestPublic:
-    def test_package_exports_exactly_the_public_names(self) -> None:
-        assert edge_agent.__all__ == [
-            "FunctionKit",
-            "Message",
-            "Readings",
-            "every",
-            "on_stream",
-            "on_topic",
-            "readings",
-        ]
-        assert edge_agent.every is every
-        with pytest.raises(AttributeError, match="nothing_like_it"):
-            _ = edge_agent.nothing_like_it
-
     def test_function_process_imports_no_sqlite_mqtt_or_tls(self) -> None:
         code = (
             "import sys, edge_agent; before = set(sys.modules); assert 'msgspec' not in before, before;"
@@ -292,6 +278,4 @@ class TestPublic:
             "heavy = {'sqlite3', 'paho', 'ssl', 'asyncio', 'http', 'email', 'pyarrow'} & set(sys.modules);"
             "assert not heavy, heavy"
         )
-        subprocess.run(
-            [sys.executable, "-c", code], check=True, timeout=DEADLINE_S, cwd=Path(edge_agent.__file__).parents[1]
-        )
+        subprocess.run([sys.executable, "-c", code], check=True, timeout=DEADLINE_S, cwd=ROOT)

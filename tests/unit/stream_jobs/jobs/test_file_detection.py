@@ -19,7 +19,7 @@ JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
     ("source", "kinds"),
     [
         (FUNCTION, {"function"}),
-        ("from edge_agent import on_topic as on\n@on('a/#')\ndef f(message): ...", {"function"}),
+        ("from edgewater import on_topic as on\n@on('a/#')\ndef f(message): ...", {"function"}),
         ("import edgewater as ew\n@ew.on_stream('readings', stream='s')\ndef f(rows): ...", {"function"}),
         ("import edgewater\ntry:\n    f = edgewater.every(1)(print)\nfinally:\n    pass", {"function"}),
         ("from edgewater import *\n@every(1)\ndef f(): ...", {"function"}),
@@ -30,8 +30,9 @@ JOB = "from edgewater import Job\n\njob = Job('alerts')\n"
         ("def app(environ, start_response): ...", {"function"}),
         ("try:\n    import x\nexcept ImportError:\n    def app(e, s): ...", {"function"}),
         (JOB, {"job"}),
-        ("import stream_jobs\nj = stream_jobs.Job('a')", {"job"}),
-        ("from stream_jobs import Job\napp = 'alerts'\nj = Job(app)", {"job"}),
+        ("import edgewater\nj = edgewater.Job('a')", {"job"}),
+        ("from stream_jobs import Job\nj = Job('a')", {"job"}),  # Loading it then names the wrong import.
+        ("from edgewater import Job\napp = 'alerts'\nj = Job(app)", {"job"}),
         (FUNCTION + JOB, {"function", "job"}),
     ],
 )

@@ -15,7 +15,7 @@ from stream_jobs.jobs import default_job
 from stream_jobs.jobs.job import Job, run_steps
 from stream_jobs.jobs.loader import FILE_BYTES_MAX, load_job
 
-GOOD = """from stream_jobs import Job
+GOOD = """from edgewater import Job
 
 job = Job("alarms")
 
@@ -68,11 +68,12 @@ def test_step_traceback_starts_at_the_line_in_the_job_file(tmp_path: Path) -> No
     [
         ("x = 1\ny = (\n", r"my_alarms\.py:2: SyntaxError: .*; fix the file"),
         ("import no_such_thing\n", r"my_alarms\.py:1: ModuleNotFoundError: No module named 'no_such_thing'; inst"),
+        ("from stream_jobs import Job\n", r"\.py:1: ImportError: cannot import name 'Job' from [^;]*; fix the file"),
         ("\ndef f():\n    return 1 / 0\n\nf()\n", r"my_alarms\.py:3: ZeroDivisionError: division by zero; fix"),
         ("import sys\nsys.exit(3)\n", r"my_alarms\.py:2: SystemExit: 3; fix the file"),
         ("x = 1\n", r"my_alarms\.py declares no job; write `from .* import Job` and `job = Job\(\"my_alarms\"\)`"),
         (GOOD + "other = Job('b')\n", r"declares 2 jobs: job \(line 3\), other \(line 8\); a file has one"),
-        ("from stream_jobs import Job\njob = Job('x')\n", r"my_alarms\.py:2: job x has nothing to do; put @job\.step"),
+        ("from edgewater import Job\njob = Job('x')\n", r"my_alarms\.py:2: job x has nothing to do; put @job\.step"),
         (GOOD.replace('"alarms"', '"readings"', 1), r"my_alarms\.py:3: the job is named readings, as Edgewater's own"),
         (GOOD.replace("(rows)", "(rows, more)"), r"my_alarms\.py:5: step alarms takes \(rows, more\); a step takes"),
         (GOOD.replace("def ", "async def "),

@@ -23,7 +23,7 @@ from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S, until
 
 TANK = """
-from edge_agent import every
+from edgewater import every
 @every(0.05)
 def tank():
     return {"level": 1}
@@ -102,7 +102,7 @@ def test_wait_returns_the_exit_status_or_the_signal(tmp_path: Path, warm: ForkSe
 
 def test_kill_group_also_kills_a_functions_subprocesses(tmp_path: Path, warm: ForkServerClient) -> None:
     (tmp_path / "parent.py").write_text(
-        "import subprocess\nfrom edge_agent import every\n@every(100)\ndef parent():\n"
+        "import subprocess\nfrom edgewater import every\n@every(100)\ndef parent():\n"
         "    child = subprocess.Popen(['sleep', '100'])\n"
         f"    open({str(tmp_path / 'pid')!r}, 'w').write(str(child.pid))\n"
     )
@@ -163,7 +163,7 @@ def test_processes_are_spawned_directly_without_pidfd(warm: ForkServerClient, mo
 
 def test_killing_the_agent_kills_the_fork_server_and_busy_functions(tmp_path: Path) -> None:
     (tmp_path / "busy.py").write_text(
-        f"import os\nfrom edge_agent import every\n@every(100)\ndef busy():\n"
+        f"import os\nfrom edgewater import every\n@every(100)\ndef busy():\n"
         f"    open({str(tmp_path / 'pids')!r}, 'w').write(f'{{os.getppid()}} {{os.getpid()}} ')\n    while True: pass\n"
     )
     agent = subprocess.Popen(

@@ -285,7 +285,7 @@ def supervised(tmp_path: Path) -> Iterator[Callable[..., tuple[FunctionSuperviso
         sources = []
         for number, text in enumerate(texts):
             path = tmp_path / f"functions_{number}.py"
-            path.write_text("from edge_agent import every\nimport os\n" + text)
+            path.write_text("from edgewater import every\nimport os\n" + text)
             sources.append(FunctionSource(str(path)))
         taken: list[frames.FunctionBatch] = []
 
@@ -412,7 +412,7 @@ class TestSupervisor:
 
     def test_function_blocks_at_eight_unacknowledged_batches_and_resumes_in_order(self, tmp_path: Path) -> None:
         path = tmp_path / "flood.py"
-        path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 100\n")
+        path.write_text("from edgewater import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 100\n")
         waiting: list[BatchToken] = []
         found = supervisor([FunctionSource(str(path))], lambda token, batch: waiting.append(token))
         try:
@@ -429,7 +429,7 @@ class TestSupervisor:
         self, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         path = tmp_path / "flood.py"
-        path.write_text("from edge_agent import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 10\n")
+        path.write_text("from edgewater import every\n@every(0.001)\ndef flood(): return [('a', 1)] * 10\n")
         waiting: list[BatchToken] = []
         found = supervisor([FunctionSource(str(path))], lambda token, batch: waiting.append(token))
         try:
@@ -448,7 +448,7 @@ class TestSupervisor:
 class TestMessages:
     def test_messages_larger_than_the_socket_buffer_arrive_intact_and_in_order(self, supervised: Any) -> None:
         found, taken = supervised(
-            "from edge_agent import on_topic\n@on_topic('big', stream='s')\n"
+            "from edgewater import on_topic\n@on_topic('big', stream='s')\n"
             "def sizes(m): return {'size': len(m.payload), 'end': m.payload[-3:].decode()}\n"
         )
         polled(found, lambda: found.functions[0].state == "running")
@@ -463,7 +463,7 @@ class TestMessages:
 
     def test_messages_beyond_the_in_flight_limit_stay_in_the_mailbox(self, supervised: Any, tmp_path: Path) -> None:
         found, _ = supervised(
-            "import pathlib, time\nfrom edge_agent import on_topic\n@on_topic('a')\ndef slow(m):\n"
+            "import pathlib, time\nfrom edgewater import on_topic\n@on_topic('a')\ndef slow(m):\n"
             f"    while not pathlib.Path({str(tmp_path / 'go')!r}).exists(): time.sleep(0.01)\n"
         )
         polled(found, lambda: found.functions[0].state == "running")
@@ -480,7 +480,7 @@ class TestMessages:
 
     def test_on_stream_function_gets_only_batches_that_the_spool_accepted(self, supervised: Any) -> None:
         found, taken = supervised(
-            "from edge_agent import on_stream\n@on_stream('readings', stream='seen')\n"
+            "from edgewater import on_stream\n@on_stream('readings', stream='seen')\n"
             "def seen(rows): return [{'v': row['value']} for row in rows]\n"
         )
         polled(found, lambda: found.functions[0].state == "running")
@@ -491,7 +491,7 @@ class TestMessages:
         assert [decode_rows(each.body, each.rows)[0]["v"] for each in taken] == [1.5]
 
     def test_denied_subscription_is_reported_only_for_its_function(self, supervised: Any) -> None:
-        found, _ = supervised("from edge_agent import on_topic\n@on_topic('a')\ndef hear(m): pass\n", TANK)
+        found, _ = supervised("from edgewater import on_topic\n@on_topic('a')\ndef hear(m): pass\n", TANK)
         polled(found, lambda: all(function.state == "running" for function in found.functions))
         found.on_subscription_result("a", "Not authorized")
         polled(found, lambda: "Not authorized" in found.problem)
@@ -505,7 +505,7 @@ class TestMessages:
         wanted: list[tuple[str, ...]] = []
         path = tmp_path / "hearing.py"
         path.write_text(
-            "from edge_agent import on_topic\n@on_topic('a')\ndef f(m): pass\n@on_topic('b/#')\ndef g(m): pass\n"
+            "from edgewater import on_topic\n@on_topic('a')\ndef f(m): pass\n@on_topic('b/#')\ndef g(m): pass\n"
         )
         found = FunctionSupervisor(
             [FunctionSource(str(path))],
