@@ -1,6 +1,12 @@
-"""Print the table of `docs/internals/canary.md`. It takes about three minutes.
+"""Print how often each kind of candidate is rolled back, how soon, and after how many devices. It takes three minutes.
 
     python -m tests.simulation.rollout [--seed 0] [--scale 0.1] [--candidate equal] [--trigger hour]
+
+The fleets have 1, 3, 20 and 1,000 devices. An equal candidate runs in a harsh fleet: up to 30 % of the calls fail, half
+of the sensors are out every 10 minutes and half of the links every 30, and each device loses its power and its site's
+network once a day. The others run in a calm fleet, where up to 0.5 % of the calls fail. Messages and yields come at
+random, every 5 s on average. Half of the sensors return text after each start, for 30 s in the harsh fleet and for
+under a second in the calm one.
 
 Exit with status 1 if more than 2 % of the rollouts of an equal candidate are rolled back in any cell.
 """
