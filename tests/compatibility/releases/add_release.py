@@ -67,6 +67,7 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "unattended", "write_unattended_sample.py"),
         (FIRST_DAY, samples / "controls", "write_controls_sample.py"),
         (FIRST_DAY, samples / "hosts", "write_hosts_sample.py"),
+        (FIRST_DAY, samples / "refusals", "write_refusals_sample.py"),
         (FIRST_DAY, samples / "project", "write_project_sample.py", "1"),
         (DAY_AFTER_JUMP, samples / "project", "write_project_sample.py", "2"),
     ):
@@ -110,6 +111,7 @@ def main() -> None:
         result = work / "result"
         result.mkdir()
         run_script(commit, "write_documented_names.py", commit, cwd=result, environment={})
+        run_script(commit, "write_preset_rows.py", cwd=result, environment={})
         samples = write_samples(commit, work)
         (samples / "expected.json").rename(result / "expected.json")
         for folder in samples.iterdir():

@@ -19,7 +19,7 @@ def releases_with(file: str) -> list[Path]:
 
 
 def list_stack_cases(file: str, oldest: str) -> list[Any]:
-    """Return the releases with `file` as parameters of a test that runs a whole stack.
+    """Return the releases with `file` as parameters of a test that starts services.
 
     CI runs the oldest and the latest. Other tests open the samples of every release in CI.
     """

@@ -22,7 +22,7 @@ from edgewater_server.alarms.service import AlarmService
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S, until
@@ -123,8 +123,16 @@ def list_events(messages: list[dict[str, str]]) -> list[tuple[str, str]]:
     return [(message["alarm"], message["event"]) for message in messages]
 
 
-@pytest.mark.parametrize("pause", [timedelta(minutes=1), timedelta(days=400)], ids=["at once", "a year later"])
-def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: UpgradedStack, pause: timedelta) -> None:
+@pytest.mark.parametrize("stack", list_stack_cases("alarms.tar.xz", oldest="b4a9e3b"), indirect=True)
+def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once_a_year_later(stack: UpgradedStack) -> None:
+    check_deliveries(stack, pause=timedelta(days=400))
+
+
+def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: UpgradedStack) -> None:
+    check_deliveries(stack, pause=timedelta(minutes=1))
+
+
+def check_deliveries(stack: UpgradedStack, pause: timedelta) -> None:
     unsent = stack.query("SELECT DISTINCT message FROM edgewater_messages WHERE sent_at IS NULL")
     is_muted = pause < MUTED_FOR
     stack.clock.advance(pause.total_seconds())

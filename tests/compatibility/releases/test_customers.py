@@ -10,7 +10,7 @@ import pytest
 
 from tests.compatibility.releases.add_release import FIRST_DAY
 from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_customers_sample import (
     DAILY_TOTALS,
     DATA,
@@ -30,10 +30,13 @@ def in_sample(request, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(request.param, "customers", tmp_path))
 
 
-def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in_its_zone():
+def test_results_of_the_job_are_read():
     assert query(DAILY_TOTALS) == HISTORY_BY_DAY
     assert query(PRICES) == HISTORY_PRICES
 
+
+@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz", oldest="f47f83a9"), indirect=True)
+def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in_its_zone():
     with running(*UP, ready="Ctrl-C ends"):
         wait_for_rows(DAILY_TOTALS, [["ash-1", "2025-01-15", 3.0], *HISTORY_BY_DAY])
         wait_for_rows(PRICES, [["ash-1", "later", 3], *HISTORY_PRICES])
@@ -43,6 +46,7 @@ def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in
     assert all(FIRST_DAY < ts < FIRST_DAY + timedelta(hours=1) for _, ts in rows)
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz", oldest="f47f83a9"), indirect=True)
 def test_limited_viewer_sees_the_use_of_only_their_own_counter(tmp_path):
     night = {
         "from": datetime(2025, 1, 14, 22, tzinfo=UTC).timestamp(),

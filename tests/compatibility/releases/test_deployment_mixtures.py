@@ -14,7 +14,7 @@ from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.fleet import Fleet
 from tests.support.services.released import released_program, run_by, runs_release
-from tests.support.services.released_wheels import LATEST_RELEASE
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES, WITHOUT_DEPLOYMENTS
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
@@ -55,18 +55,9 @@ def start_server(tmp_path: Path, exits: ExitStack, program: Path | None) -> tupl
 
 
 @pytest.mark.parametrize(
-    "commit",
-    [
-        "ce631682",
-        "7dff7b80",
-        *(
-            pytest.param(commit, marks=pytest.mark.extended)
-            for commit in ("a9dbad88", "f47f83a9", "1c86a67c", "51d716c7")
-        ),
-        LATEST_RELEASE,
-    ],
+    ("commit", "released"),
+    [(LATEST_RELEASE, "server"), *((commit, "agent") for commit in RELEASES if commit not in WITHOUT_DEPLOYMENTS)],
 )
-@pytest.mark.parametrize("released", ["server", "agent"])
 def test_secret_reaches_a_device_that_has_reported_several_times(commit: str, released: str, tmp_path: Path) -> None:
     requires("openssl")
     old = released_program(commit)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.compatibility.releases.add_release import SECOND_DAY, build_shifted_clock
 from tests.compatibility.releases.release_commands import edgewater
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_deployment_sample import (
     read_outputs,
     running_controller,
@@ -29,8 +29,15 @@ def count_complete_revisions():
     return edgewater("deployments", "history", "boiler", "--dir", "data").count(" complete")
 
 
-@pytest.mark.timeout(5 * DEADLINE_S)
 @pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
+def test_history_of_the_controller_is_read(release, tmp_path, monkeypatch):
+    enter_sample(release, "deployments", tmp_path, monkeypatch)
+    with running_service("mqtt") as broker, running_controller(broker["port"]):
+        assert count_complete_revisions() == 3
+
+
+@pytest.mark.timeout(5 * DEADLINE_S)
+@pytest.mark.parametrize("release", list_stack_cases("deployments.tar.xz", oldest="ce631682"))
 def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):
     enter_sample(release, "deployments", tmp_path, monkeypatch)
     with running_service("mqtt") as broker, running_devices(broker["port"]):
@@ -43,7 +50,7 @@ def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(re
             until(lambda: read_outputs() == [["old", 90, "sample"], ["old", 90, None]], what="the rollback")
 
 
-@pytest.mark.parametrize("release", releases_with("rollouts.tar.xz"), ids=lambda release: release.name)
+@pytest.mark.parametrize("release", list_stack_cases("rollouts.tar.xz", oldest="7dff7b80"))
 def test_two_waiting_rollouts_complete_when_their_devices_return(release, tmp_path, monkeypatch):
     enter_sample(release, "rollouts", tmp_path, monkeypatch)
     with running_service("mqtt") as broker, running_controller(broker["port"]):

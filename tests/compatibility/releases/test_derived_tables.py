@@ -12,7 +12,7 @@ from lake.commits import open_commits
 from lake.derived.merging import plan_stored_table
 from lake.maintenance.clock_watch import confirm_clock
 from stream_jobs.jobs.final_definitions import plan_final_table
-from tests.compatibility.releases.samples import releases_with, rows_of, unpacked, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, rows_of, unpacked, wait_for_rows
 from tests.compatibility.releases.test_plant import running
 from tests.compatibility.releases.write_derived_sample import DASHBOARD, RESULTS, append_readings
 from tests.support.wait import DEADLINE_S, until
@@ -25,6 +25,7 @@ DAYS_LEFT = {
     "1c86a67c": 29,
     "51d716c7": 29,
     "cf45a514": 29,
+    "fa8fc09e": 29,
 }
 """The days of readings that each release's retention had left when the sample was taken."""
 ONE_DAY_MORE = [(101, 101), (101, 25.25), (101, 100), (101, 2020), (202, 2020)]
@@ -79,6 +80,7 @@ def test_no_table_of_a_release_is_computed_again_unless_its_macro_was_corrected(
     assert {name for name in stored if planned[name] != stored[name]} == corrected
 
 
+@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz", oldest="ce631682"), indirect=True)
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
     """All readings of the sample have passed the retention age by now, including the one that no job has read."""
     with open_commits(folder / "data" / "lake") as commits:
@@ -92,6 +94,7 @@ def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_re
         assert [rows_of(lake, sql)[0] for sql in RESULTS] == ONE_DAY_MORE
 
 
+@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz", oldest="ce631682"), indirect=True)
 def test_dashboard_opens_with_its_panels_and_can_be_saved_again(folder):
     with running(folder, "console", "--port", "0") as console:
         url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]

@@ -1,6 +1,6 @@
-"""Test that the imports, commands, flags, settings and routes that a release documented still work.
+"""Test that the imports, commands, flags, settings and routes that the latest release documented still work.
 
-`write_documented_names.py` collected them into each release's folder.
+`write_documented_names.py` collected them into the release's folder.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ import importlib
 import inspect
 import re
 import shlex
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -26,7 +28,7 @@ from edgewater_server.gateway.call_rules import read_call_rules
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.support import forked
 from tests.support.processes import Product, edgewater
-from tests.support.services.released_wheels import RELEASES_FOLDER
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES_FOLDER
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import DEADLINE_S, until
 
@@ -47,13 +49,24 @@ from edgewater import every
 def boiler():
     return {"temperature": 71.5}
 """
-HERE = Path(__file__).parent
+RELEASE = RELEASES_FOLDER / LATEST_RELEASE
+REMOVED = {"edge_agent every"}
+"""The documented imports that were removed on purpose. The changelog has an upgrade step for each."""
 _INCOMPLETE = r"needs a value|needs at least one value|(is|are) missing|is required"
 """Matches the errors for a command line that has only valid words but lacks something."""
 
 
 def _lines(name: str) -> list[str]:
-    return sorted({line for file in HERE.glob(f"*/{name}.txt") for line in file.read_text("utf-8").splitlines()})
+    lines = (RELEASE / f"{name}.txt").read_text("utf-8").splitlines()
+    return [line for line in lines if line.partition("(")[0] not in REMOVED]
+
+
+@pytest.mark.parametrize("line", sorted(REMOVED))
+def test_removed_import_was_documented_and_is_refused(line: str) -> None:
+    assert line in (RELEASE / "imports.txt").read_text("utf-8").splitlines()
+    module, name = line.split()
+    result = subprocess.run([sys.executable, "-c", f"from {module} import {name}"], capture_output=True, check=False)
+    assert b"ImportError" in result.stderr
 
 
 @pytest.mark.parametrize("line", _lines("imports"))
@@ -134,9 +147,8 @@ def test_every_command_has_its_documented_flags(capsys: pytest.CaptureFixture[st
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.parametrize("release", releases_with("settings.toml"), ids=lambda release: release.name)
-def test_every_setting_is_read_from_a_file_and_from_the_environment(release: Path) -> None:
-    file = release / "settings.toml"
+def test_every_setting_is_read_from_a_file_and_from_the_environment() -> None:
+    file = RELEASE / "settings.toml"
     sections = tomllib.loads(file.read_text("utf-8"))
     assert sum(map(len, sections.values())) > 150
     for section, values in sections.items():

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.releases.release_commands import edgewater, query
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_gateway_sample import (
     PICTURES,
     add_machine,
@@ -22,6 +22,7 @@ def in_sample(request, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(request.param, "gateway", tmp_path))
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("gateway.tar.xz", oldest="7dff7b80"), indirect=True)
 def test_spooled_rows_of_children_arrive_once_and_the_function_continues_its_count():
     assert query(PICTURES) == list_expected_rows(1)
     call_and_deliver(3)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
 import pytest
 
 import edgewater
-from tests.compatibility.releases.samples import releases_with, unpacked, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked, wait_for_rows
 from tests.compatibility.releases.test_plant import run, running
 from tests.support.wait import until
 
@@ -13,6 +16,16 @@ VALUES = "SELECT list(value ORDER BY ts) FROM readings"
 
 
 @pytest.mark.parametrize("release", releases_with("imports.tar.xz"), ids=lambda release: release.name)
+def test_released_imports_are_listed(release, tmp_path):
+    listed = run(unpacked(release, "imports", tmp_path), "imports", "list", "--json")
+    assert [Path(json.loads(line)["file"]).name for line in listed.splitlines()] == [
+        "first.csv",
+        "second.csv",
+        "wrong.csv",
+    ]
+
+
+@pytest.mark.parametrize("release", list_stack_cases("imports.tar.xz", oldest="ce631682"))
 def test_released_imports_are_recognized_continued_and_undone(release, tmp_path):
     folder = unpacked(release, "imports", tmp_path)
     with edgewater.open(folder / "data") as lake, running(folder, "up", "--mqtt-port", "0", "--http-port", "0") as up:

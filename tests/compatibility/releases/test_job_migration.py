@@ -1,10 +1,7 @@
-"""Test the migration of a release's jobs without services: their tables continue, and the release's code stops."""
+"""Test the migration of a release's jobs without services: their tables continue."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -21,27 +18,6 @@ from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.loader import load_job
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.compatibility.releases.test_plant import add_reading, assert_jobs_continued
-from tests.support.services.released import released_environment, released_program
-
-FOLLOW_AS_THE_RELEASE = """
-from datetime import UTC, datetime
-
-import msgspec
-
-from edgewater.clock import SystemClock
-from lake.commits import open_commits
-from stream_jobs.following.follower import Follower
-from stream_jobs.jobs.job_file import load_job
-
-for kept in ("days", "bills", "running"):
-    job = load_job("totals.py")
-    job.queries = {name: query for name, query in job.queries.items() if name == kept}
-    job.keyed = [step for step in job.keyed if step.name == kept]
-    try:
-        Follower(open_commits("data"), job, SystemClock(), lambda _: datetime.now(UTC)).look()
-    except msgspec.DecodeError:
-        print(kept, "stopped")
-"""
 
 
 @pytest.fixture
@@ -65,10 +41,3 @@ def test_tables_of_every_kind_continue(plant: Path) -> None:
         assert_jobs_continued(here)
         tables = {table.entry.name: table.status.problem for table in describe_tables(lake.snapshot())}
     assert tables == dict.fromkeys(("hot", "means", "bills", "bills_late", "days", "running"), "")
-
-
-def test_process_of_the_release_stops_for_each_kind(plant: Path) -> None:
-    environment = os.environ | released_environment(released_program("b4a9e3b"))
-    command = [sys.executable, "-P", "-c", FOLLOW_AS_THE_RELEASE]
-    done = subprocess.run(command, cwd=plant, env=environment, capture_output=True, text=True, check=False)
-    assert done.stdout.splitlines() == ["days stopped", "bills stopped", "running stopped"], done.stderr

@@ -9,17 +9,13 @@ from pathlib import Path
 
 import pytest
 
-import lake
 from edgewater.cli import main as cli
 from edgewater.protocol import columns, wire
 from edgewater.protocol.sharding import shard_of
 from lake.commits import open_commits
 from tests.support.data.child_batches import children_message
 from tests.support.fakes.worker_fakes import NOW_US, epoch, readings_message
-from tests.support.ports import free_port
-from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release
-from tests.support.services.running_stack import RunningStack
 from tests.support.services.worker_chain import Chain
 from tests.support.wait import until
 
@@ -35,23 +31,6 @@ def readings(rows):
 @job.step(stream="events", table="{name}_events")
 def events(rows):
     return rows.select(["device", "seq"])
-"""
-FUNCTIONS = """
-import itertools
-from array import array
-from edgewater import child, every
-
-calls = itertools.count()
-
-@every(0.1)
-def meters():
-    if next(calls) < 20:
-        yield from (("load", 1), child("a", {"voltage": 230}), child("b", {"voltage": 231}))
-
-@every(0.1, stream="events")
-def events():
-    if next(calls) < 20:
-        return {"wave": array("f", [1, 2]), "photo": b"x"}
 """
 
 
@@ -149,40 +128,3 @@ def test_replay_gives_each_new_batch_once_to_jobs_behind_and_ahead_of_the_defaul
         {"wave": [1, 2], "photo": None},
         {"wave": None, "photo": b"x"},
     ]
-
-
-@pytest.mark.extended
-@pytest.mark.timeout(600)
-def test_old_stack_acknowledges_a_new_agents_children_and_arrays_and_a_replay_stores_them(tmp_path: Path) -> None:
-    directory = tmp_path / "data"
-    port = str(free_port())
-    (tmp_path / "meters.py").write_text(FUNCTIONS)
-    (job := tmp_path / "named.py").write_text(JOB.format(name="named"))
-    up = RunningStack(directory, str(job), "--mqtt-port", port)
-    command = edgewater(
-        "agent", "run", tmp_path / "meters.py", "--device", "gw1", "--mqtt", f"mqtt://127.0.0.1:{port}",
-        "--dir", tmp_path / "spool", "--run-dir", tmp_path, "--http-port", "0",
-    )  # fmt: skip
-
-    def count(table: str) -> dict[str, int]:
-        with lake.open(directory / "lake") as here:
-            rows = here.query(f"SELECT device, count(*) AS n FROM {table} GROUP BY device").dicts()
-        return {row["device"]: row["n"] for row in rows}
-
-    with ExitStack() as exits:
-        exits.callback(up.product.kill)
-        run_by(up.product, released_program("ce631682"))
-        up.start()
-        with Product(tmp_path, "agent-gw1", command) as agent:
-            until(lambda: (agent.status() or {}).get("rows_durable") == 4 * 20, what="all acknowledgements")
-        until(lambda: count("readings") == {"gw1": 20}, what="the gateway's own rows")
-        up.interrupt()
-        assert count("dead_letters")["gw1"] >= 2
-        run_by(up.product, None)
-        up.start()
-        replay = ["dead-letters", "replay", "--all", "--dir", str(directory), "--jobs", str(job)]
-        until(lambda: cli.main(replay) == 0 and sum(count("named_readings").values()) >= 60, what="the replay")
-        up.interrupt()
-    assert count("readings") == count("named_readings") == {"gw1": 20, "gw1~a": 20, "gw1~b": 20}
-    assert count("events") == count("named_events") == {"gw1": 20}
-    assert count("dead_letters") == {}

@@ -1,14 +1,14 @@
-"""Each preset of release 7dff7b80 gives the rows that it gave then, also with the keys that had an effect."""
+"""Each preset gives the rows that it gave in the latest release, also with keys that adjust it."""
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
 
 from stream_jobs.mappings.definition.presets import PRESETS
 from tests.compatibility.releases.write_preset_rows import decode_rows
+from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES_FOLDER
 
-RECORDED = Path(__file__).parent / "7dff7b80" / "preset_rows.jsonl"
+RECORDED = RELEASES_FOLDER / LATEST_RELEASE / "preset_rows.jsonl"
 
 
 def test_presets_give_the_rows_of_the_release() -> None:

@@ -16,7 +16,7 @@ from lake.damage.reports import read_reports
 from lake.tables.file_checksums import WRONG_CHECKSUM
 from tests.compatibility.releases.add_release import DAY_AFTER_JUMP, FIRST_DAY
 from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_project_sample import AIR_QUALITY, UP, list_expected_rows
 
 LOSSES = "SELECT table_name, row_count, problem FROM edgewater_losses ORDER BY repaired_at"
@@ -29,6 +29,7 @@ def in_sample(request, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(request.param, "project", tmp_path))
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("project.tar.xz", oldest="a9dbad88"), indirect=True)
 def test_project_continues_on_the_repaired_log_with_its_device_name_and_sibling_column():
     assert query(AIR_QUALITY) == list_expected_rows(1, 3)
     assert query(SKIPPED) == [["hall", "damaged"]]

@@ -125,10 +125,13 @@ def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: P
         unpacked(release, kind, data)
     unpacked(release, "spool", data).rename(data / "agent")
     jobs, replay = unpacked(release, "jobs", tmp_path), unpacked(release, "replay", tmp_path)
+    job = jobs / "alarms.py"
+    # This is a step of the upgrade to 0.10. The edited job must continue where the release stopped.
+    job.write_text(job.read_text().replace("from stream_jobs import", "from edgewater import"))
     function = tmp_path / "quiet.py"
-    function.write_text("from edge_agent import every\n\n\n@every(60)\ndef quiet():\n    return None\n")
+    function.write_text("from edgewater import every\n\n\n@every(60)\ndef quiet():\n    return None\n")
     command = edgewater(
-        "up", "--dir", data, "--functions", function, "--device", "pump", "--jobs", jobs / "alarms.py",
+        "up", "--dir", data, "--functions", function, "--device", "pump", "--jobs", job,
         "--mqtt-port", "0", "--http-port", "0",
     )  # fmt: skip
 

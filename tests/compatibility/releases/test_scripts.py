@@ -1,4 +1,4 @@
-"""Run each released page that pipes, redirects or captures a command's output, as users' scripts do."""
+"""Run pages of the latest release's manual, as they were written, with today's code."""
 
 from __future__ import annotations
 
@@ -11,23 +11,16 @@ from tests.support.data.wheels import offline_pip_variables, pack_installed_pack
 from tests.support.pages import blocks_of, run_page
 from tests.support.processes import ROOT
 from tests.support.required import requires
-from tests.support.services.released_wheels import RELEASES
+from tests.support.services.released_wheels import LATEST_RELEASE
 
-PAGES = {
-    "7cdfd8e": ["brokers", "devices", "identities", "jobs", "lake", "running"],
-    "b4a9e3b": ["devices", "jobs", "scale", "security", "tutorial"],
-    "ce631682": ["deploy", "device-life", "devices", "jobs", "scale", "security", "tutorial"],
-    "7dff7b80": ["deploy", "scale", "security", "sensors", "tutorial"],
-    "a9dbad88": ["deploy", "scale", "security", "sensors", "tutorial"],
-    "f47f83a9": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
-    "1c86a67c": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
-    "51d716c7": ["deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
-    "cf45a514": ["controls", "deploy", "mappings", "operator/scale", "operator/security", "tutorial"],
-}
+SCRIPTED_PAGES = ["controls", "deploy", "mappings", "operator/security", "reference/services", "tutorial"]
+"""These pipe, redirect or capture a command's output, as users' scripts do."""
+GUIDES = ["alarms", "arrays", "calls", "functions", "jobs", "steps"]
+"""These show the function files, jobs and settings that users have copied."""
 
 
-def list_pages(release: str) -> list[str]:
-    return [f"{release}:docs/{name}.md" for name in PAGES[release]]
+def name_in_git(page: str) -> str:
+    return f"{LATEST_RELEASE}:docs/{page}.md"
 
 
 def run_git(*arguments: str) -> str:
@@ -39,25 +32,24 @@ def uses_output(command: str) -> bool:
     return "$(edgewater" in command or re.search(r"\bedgewater .*( \| | >)", unquoted, re.DOTALL) is not None
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_released_page_that_uses_the_output_of_a_command_is_listed(release):
+def test_every_released_page_that_uses_the_output_of_a_command_is_listed():
     requires("released-wheels")
     pages = set()
-    for page in run_git("grep", "-l", "```sh", release, "--", "README.md", "docs/*.md").splitlines():
+    for page in run_git("grep", "-l", "```sh", LATEST_RELEASE, "--", "README.md", "docs/*.md").splitlines():
         for block in blocks_of(run_git("show", page)):
             if block.words[:1] == ["sh"] and any(uses_output(command) for command, _ in block.commands()):
                 pages.add(page)
 
-    assert pages == set(list_pages(release))
+    assert pages == set(map(name_in_git, SCRIPTED_PAGES))
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", [page for release in PAGES for page in list_pages(release)])
+@pytest.mark.parametrize("page", SCRIPTED_PAGES + GUIDES)
 def test_released_page_runs_as_written(page, tmp_path, monkeypatch):
     requires("released-wheels")
     requires("openssl")
-    text = run_git("show", page)
+    text = run_git("show", name_in_git(page))
     if "$ edgewater kafka up" in text:
         requires("kafka")
 
@@ -65,8 +57,6 @@ def test_released_page_runs_as_written(page, tmp_path, monkeypatch):
     for variable, value in (offline_pip_variables(tmp_path / ".uv") | {"PIP_FIND_LINKS": str(wheels)}).items():
         monkeypatch.setenv(variable, value)
 
-    path = tmp_path / page.rpartition("/")[2]
-    # A reader takes more than a second from creating a lake to asking for its past, but a fast machine does not.
-    query_of_the_past = '$ edgewater lake query --at "1 second ago"'
-    path.write_text(text.replace(query_of_the_past, f"$ sleep 1\n{query_of_the_past}"), "utf-8")
+    path = tmp_path / "page.md"
+    path.write_text(text, "utf-8")
     assert run_page(path, tmp_path) > 0

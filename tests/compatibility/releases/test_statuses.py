@@ -1,4 +1,4 @@
-"""The status files that each release wrote show today as that release's own `status --json` showed them."""
+"""The status files that the latest release wrote show today as its own `status --json` showed them."""
 
 from __future__ import annotations
 
@@ -39,22 +39,20 @@ def build_report(release: str) -> Any:
     return build_status_report(StackObservation("data", at_s, statuses, dict.fromkeys(statuses, True), {}, {}), None)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_status_is_valid_and_recognized_under_any_name_that_it_can_have(release: str) -> None:
-    for name, document in read_all_statuses(release).items():
+def test_every_status_is_valid_and_recognized_under_any_name_that_it_can_have() -> None:
+    for name, document in read_all_statuses(LATEST_RELEASE).items():
         kind = "devices" if name.endswith("-devices") else name.partition("-")[0]
         status = parse_status("log" if kind in NAMEABLE_KINDS else name, document)
         assert (name, status.kind, status.unreadable) == (name, kind, None)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_report_has_the_services_and_keys_of_the_releases_own_report(release: str) -> None:
-    released = read_sample(release, "status")["report"]
-    report = build_report(release)
+def test_report_has_the_services_and_keys_of_the_releases_own_report() -> None:
+    released = read_sample(LATEST_RELEASE, "status")["report"]
+    report = build_report(LATEST_RELEASE)
 
     assert released.keys() <= report.keys()
     assert report["stack"] == released["stack"]
-    assert report["alarms_open"] == released.get("alarms_open", 0)
+    assert report["alarms_open"] == released["alarms_open"]
     assert report["devices"]["known"] == released["devices"]["known"] == 1
     for section in released.keys() & {"processes", "brokers", "bridges", "workers", "functions", "tables", "warnings"}:
         for old, new in zip(released[section], report[section], strict=True):
@@ -64,9 +62,8 @@ def test_report_has_the_services_and_keys_of_the_releases_own_report(release: st
                 assert new[key] == old[key]
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_failing_function_of_a_release_is_a_problem_with_a_key(release: str) -> None:
-    keys = [problem["key"] for problem in build_report(release)["problem_details"]]
+def test_failing_function_of_the_release_is_a_problem_with_a_key() -> None:
+    keys = [problem["key"] for problem in build_report(LATEST_RELEASE)["problem_details"]]
     assert "agent-pi:function:pump:fails" in keys
 
 
@@ -78,11 +75,13 @@ def test_problems_of_the_latest_release_read_as_they_did() -> None:
 
 
 def test_todays_statuses_keep_the_keys_that_the_latest_release_reads() -> None:
-    # Release 0.3 draws conclusions from the mere presence of these.
-    marks = {"alarms_open", "alarms_watched", "deployments", "durable_rows", "job", "jobs", "last_drop", "mappings"}
-    marks |= {"ready", "rows_landed", "runner", "shard_ranges", "slots", "spool_batches"}
-
     for name, released in read_all_statuses(LATEST_RELEASE).items():
         written = parse_status(name, released).to_document()
         assert {key for key, value in released.items() if value is not None} <= written.keys()
-        assert written.keys() & marks == released.keys() & marks
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_status_files_that_any_release_left_in_its_folder_are_read(release: str) -> None:
+    for name, document in read_sample(release, "files").items():
+        status = parse_status(name, document)
+        assert (name, status.unreadable, status.pid) == (name, None, document["pid"])

@@ -1,4 +1,4 @@
-"""Test that the states which a release has stored for `key=` steps continue, and that it stops at newer ones."""
+"""Test that the states which a release has stored for `key=` steps continue."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def run_release(folder: Path) -> str:
     return subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def test_states_of_the_release_continue_and_the_release_stops_at_a_counter(tmp_path: Path) -> None:
+def test_states_of_the_release_continue(tmp_path: Path) -> None:
     (tmp_path / "old.py").write_text(JOB)
     harness = StepHarness(tmp_path / "lake", now=10)
     with harness.lake:
@@ -85,23 +85,3 @@ def test_states_of_the_release_continue_and_the_release_stops_at_a_counter(tmp_p
             harness.column(f"SELECT seen FROM {table} ORDER BY ts")[-1] for table in ("plain", "counted", "coded")
         ]
         assert newest == ["3 01 [1.0, {7: b'x'}] 900", "Counter({'t': 2, 'u': 1})", "ttu"]
-
-        harness.send(4, name="u")
-        assert run_release(tmp_path).startswith("step counted has stored its state in another form")
-        assert harness.column("SELECT count(*) FROM counted") == [3]
-
-
-def test_release_that_takes_over_after_a_kill_loses_no_uncommitted_result(tmp_path: Path) -> None:
-    first_step, _, _ = JOB.partition('@job.step(stream="readings", table="counted"')
-    (tmp_path / "old.py").write_text(first_step)
-    harness = StepHarness(tmp_path / "lake", now=10)
-    with harness.lake:
-        harness.send(1)
-        engine = harness.start(load_job(tmp_path / "old.py"), commit_delay_max_s=300)
-        catch_up(engine)
-        harness.hold(harness.make_rows(2))
-        catch_up(engine)
-        assert harness.lake.snapshot().uncommitted_rows("plain") is not None
-
-    assert run_release(tmp_path) == ""
-    assert harness.column("SELECT count(*) FROM plain") == [2]

@@ -29,7 +29,11 @@ RELEASES_IN_CI = ("7cdfd8e", LATEST_RELEASE)
 """The oldest launcher and the newest."""
 FUNCTION = """
 import itertools
-from edge_agent import every
+
+try:
+    from edge_agent import every  # The first release has no other import.
+except ImportError:
+    from edgewater import every
 
 numbers = itertools.count()
 

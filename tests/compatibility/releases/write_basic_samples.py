@@ -33,7 +33,7 @@ FUNCTION_ROWS = 40
 CHANGES = 110
 """The number of single-row transactions. It exceeds the checkpoint interval and gives enough files to compact."""
 FUNCTIONS = f"""\
-from edge_agent import every
+from edgewater import every
 
 numbers = iter(range({FUNCTION_ROWS}))
 
@@ -47,7 +47,7 @@ JOB = """\
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from stream_jobs import Job
+from edgewater import Job
 
 job = Job("alarms")
 

@@ -1,9 +1,6 @@
-"""Print the rows that each preset gives for sample messages. Run it with a release's Python, outside this checkout.
+"""Write `preset_rows.jsonl`: the rows that each preset gives for sample messages.
 
-    python -P write_preset_rows.py > RELEASE/preset_rows.jsonl
-
-Each case has keys in the spellings that had an effect in release 7dff7b80. The script imports internal modules, so
-for a release before 0.5, use its version in a9dbad88.
+`add_release.py` runs this with the release's code.
 """
 
 from __future__ import annotations
@@ -155,9 +152,14 @@ def decode_rows(keys: str, topic: str, message: Any) -> list[list[Any]]:
     ]
 
 
+def main() -> None:
+    with Path("preset_rows.jsonl").open("w", encoding="utf-8") as file:
+        for preset, topic, message, variants in CASES:
+            for variant in ("", *variants):
+                keys = f'preset = "{preset}"\n{variant}'
+                rows = decode_rows(keys, topic, message)
+                print(json.dumps({"keys": keys, "topic": topic, "message": message, "rows": rows}), file=file)
+
+
 if __name__ == "__main__":
-    for preset, topic, message, variants in CASES:
-        for variant in ("", *variants):
-            keys = f'preset = "{preset}"\n{variant}'
-            rows = decode_rows(keys, topic, message)
-            print(json.dumps({"keys": keys, "topic": topic, "message": message, "rows": rows}))
+    main()

@@ -16,7 +16,7 @@ from tests.compatibility.releases.release_commands import EDGEWATER, keep_only, 
 from tests.compatibility.releases.write_deployment_sample import create_server, running_controller, running_service
 
 FUNCTIONS = """\
-from edge_agent import every
+from edgewater import every
 
 
 @every(0.5)
@@ -29,7 +29,7 @@ def pump():
     return 1 / 0
 """
 FAILING_JOB = """\
-from stream_jobs import Job
+from edgewater import Job
 
 job = Job("hot")
 

@@ -21,9 +21,6 @@ from tests.support.wait import until
 
 __all__ = ["released_environment", "released_program", "run_by", "runs_release", "wheel_of"]
 
-_RELEASED_OPTIONS = {("bridge", "--mqtt"): "--mqtt-url"}
-"""The options that have been renamed since the releases, by service."""
-
 
 def released_program(commit: str) -> Path:
     """Return the folder with the packages of that release. Tests share it, and must not change it."""
@@ -44,12 +41,10 @@ def released_environment(program: Path) -> dict[str, str]:
 def run_by(product: Product, program: Path | None) -> Product:
     """Make `product` run the code in `program` from its next start, or the current code if that is None.
 
-    Both use the release's command line, because an upgrade does not change the systemd units that users have written.
+    Both use the same command line, because an upgrade does not change the systemd units that users have written.
     """
-    part, *options = product.command[3:]
-    arguments = [part, *(_RELEASED_OPTIONS.get((part, option), option) for option in options)]
     # Every version has this module, because the launchers on devices use it.
-    product.command = python_module("edge_agent.cli", *arguments)
+    product.command = python_module("edge_agent.cli", *product.command[3:])
     product.environment.pop("PYTHONPATH", None)
     product.environment |= {} if program is None else released_environment(program)
     # A forked process keeps today's modules, whatever its PYTHONPATH says.

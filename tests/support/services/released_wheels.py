@@ -18,6 +18,8 @@ __all__ = [
     "LATEST_RELEASE",
     "RELEASES",
     "RELEASES_FOLDER",
+    "WITHOUT_DEPLOYMENTS",
+    "WITHOUT_REMOTE_UPGRADES",
     "export_source",
     "missing_history",
     "released_wheel",
@@ -25,10 +27,12 @@ __all__ = [
 ]
 
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
-RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/commands.txt")))
+RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/expected.json")))
 """The commit of each release, which is also the name of its folder in tests/compatibility/releases."""
-LATEST_RELEASE = "cf45a514"
-"""The release whose processes CI mixes with today's. `make test-all` also mixes the earlier ones."""
+LATEST_RELEASE = "fa8fc09e"
+"""The one release whose programs must keep working, and whose services may run beside today's."""
+WITHOUT_DEPLOYMENTS = ("7cdfd8e", "b4a9e3b")
+WITHOUT_REMOTE_UPGRADES = (*WITHOUT_DEPLOYMENTS, "ce631682")
 
 
 def _run(*command: str | Path, cwd: Path) -> bytes:

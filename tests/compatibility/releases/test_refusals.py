@@ -1,0 +1,52 @@
+"""A release's refused rows, `set_for` and offline control continue. See `write_refusals_sample.py`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.releases.release_commands import query, running, wait_for_rows
+from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.write_controls_sample import connect_plugs, publish_tank, wait_for_control
+from tests.compatibility.releases.write_customers_sample import UP
+from tests.compatibility.releases.write_refusals_sample import ANSWERS, CONTROLS, STORED_CONTROLS, serve_erp
+from tests.support import forked
+from tests.support.processes import edgewater
+from tests.support.wait import until
+
+
+@pytest.fixture(params=releases_with("refusals.tar.xz"), ids=lambda release: release.name, autouse=True)
+def in_sample(request, tmp_path, monkeypatch):
+    monkeypatch.chdir(unpacked(request.param, "refusals", tmp_path))
+
+
+def run(*words):
+    return forked.run(edgewater(*words), cwd=Path.cwd())
+
+
+def test_refused_row_and_offline_control_are_read():
+    assert query(ANSWERS) == [[False, 1], [True, 1]]
+    assert query(CONTROLS) == STORED_CONTROLS
+
+    views = json.loads(run("controls", "--json").stdout)
+    assert {view["control"]: view["is_offline"] for view in views} == {"lamp": True, "pump": False}
+
+
+def test_refused_row_is_reported_and_sent_again_and_the_time_of_set_for_has_run_out(monkeypatch):
+    with serve_erp() as (url, accepted):
+        monkeypatch.setenv("ERP_HOOK", url)
+        with running(*UP, ready="Ctrl-C ends"), connect_plugs() as commands:
+            publish_tank("level", 1.5)
+            wait_for_rows("SELECT count(*) FROM readings WHERE name = 'level'", [[2]])
+            until(lambda: "set_for" in run("status").stdout, what="the problem of the pump", poll_s=1)
+            wait_for_control("pump", state="confirmed", wanted="off")
+            assert set(commands["pump"]) == {"OFF"}
+
+            until(lambda: "has refused 1 exported row" in run("status").stdout, what="the warning", poll_s=1)
+            assert accepted == []
+            assert run("alarms", "resend", "erp").returncode == 0
+            wait_for_rows(ANSWERS, [[False, 2]])
+
+    assert accepted == ["A-2"]
