@@ -18,6 +18,7 @@ from edge_agent.spool.spool import Spool
 from edgewater.errors import RetryError
 from edgewater.system.wall_clock.sync_check import EARLIEST_US, ClockEvidence
 from edgewater.tls.enrollment_messages import TimeAnswer
+from tests.support.cases import extended_except
 from tests.support.fakes.clock_harness import DAY_S, JITTER_US, WAIT_S, ClockHarness
 from tests.support.faults.unset_clock import classify_timestamps
 
@@ -70,7 +71,7 @@ def site(tmp_path: Path, seed: int) -> Iterator[Site]:
         yield site
 
 
-@pytest.mark.parametrize("number", range(6))
+@pytest.mark.parametrize("number", extended_except(range(6), 0, 4))
 def test_each_row_arrives_once_and_no_wrong_time_is_unflagged_under_faults(tmp_path, seed, number) -> None:
     with closing(Site(tmp_path, seed + number)) as site:
         site.is_ca_unsure = number >= 4

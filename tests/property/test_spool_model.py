@@ -18,6 +18,7 @@ from edge_agent.spool_file import FILE_NAME
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
+from tests.support.cases import extended_except
 from tests.support.data.spooled import DEVICE, batch, value_of
 
 ROUNDS = 8
@@ -138,7 +139,7 @@ def _value(body: bytes) -> float:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-@pytest.mark.parametrize("round_", range(ROUNDS))
+@pytest.mark.parametrize("round_", extended_except(range(ROUNDS), 0, 1))
 def test_every_spooled_seq_is_readable_trimmed_or_skipped_exactly_once(
     tmp_path: Path, seed: int, policy: str, round_: int
 ) -> None:

@@ -15,6 +15,7 @@ from edge_agent.clock.correction import create_clock_corrector, release_held_row
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.wall_clock.system_clock import read_boot_id
+from tests.support.cases import extended_except
 from tests.support.data.spooled import open_spool
 from tests.support.fakes.clock_harness import DAY_S, JITTER_US, WAIT_S, ClockHarness
 from tests.support.faults.unset_clock import classify_timestamps
@@ -26,7 +27,7 @@ def _fates(harness: ClockHarness, known_boot: str = "") -> Counter[str]:
     return classify_timestamps(harness.bridge.accepted.values(), 2 * JITTER_US, known_boot)
 
 
-@pytest.mark.parametrize("number", range(6))
+@pytest.mark.parametrize("number", extended_except(range(6), 0, 1))
 def test_each_row_arrives_once_with_a_correct_or_flagged_timestamp_under_faults(
     tmp_path: Path, seed: int, number: int
 ) -> None:

@@ -10,6 +10,7 @@ import pytest
 from kafka import KafkaAdminClient
 from kafka import errors as kafka_errors
 
+from tests.support.cases import extended_except
 from tests.support.required import requires
 from tests.support.services.servers import EmbeddedLog, Kafka
 from tests.support.wait import until
@@ -27,9 +28,12 @@ class Log:
     bootstrap: str
 
 
-@pytest.fixture(scope="session", params=["embedded", "kafka"])
+@pytest.fixture(scope="session", params=extended_except(["embedded", "kafka"], "embedded"))
 def any_log(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Log]:
-    """A log that all tests share. Each test gets its own names from `fresh`."""
+    """A log that all tests share. Each test gets its own names from `fresh`.
+
+    The cases on Kafka check the tests' expectations and not the embedded log, so they are `extended`.
+    """
     directory = tmp_path_factory.mktemp(f"conformance-{request.param}")
     if request.param == "embedded":
         with EmbeddedLog(directory / "log", directory / "run", "--upkeep-interval-ms", "200") as embedded:

@@ -14,8 +14,9 @@ from tests.property.derived.stored_step_scenarios import generate_stored_step_sc
 from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES, TEMPLATES
 from tests.property.derived.uncommitted_scenarios import EVENTS, build_uncommitted_scenario
 from tests.simulation.lake_transaction.sabotages import Edit, edited
+from tests.support.cases import extended_except
 
-SEEDS = [pytest.param(number, marks=pytest.mark.extended if number % 2 else ()) for number in range(24)]
+SEEDS = extended_except(range(24), 0, 6, 12, 18)
 BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
 EVENTS_IN_CI = ("rerun", "replay", "two owners", "power cut that spares the results")
 

@@ -20,6 +20,7 @@ from edgewater.file_formats.reading.csv_fast_path import columns_of
 from edgewater.file_formats.reading.reader import read_batches
 from edgewater.file_formats.reading.text_times import TextTimeParser
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
+from tests.support.cases import extended_except
 
 START = datetime(2024, 10, 26, 20, 15)  # noqa: DTZ001 - the files say no zone
 FORMS = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S.%fZ", "%d.%m.%Y;%H:%M:%S", "%m/%d/%Y %H:%M", "%Y-%m-%dT%H:%M:%S+02:00")
@@ -90,7 +91,7 @@ def told(path, options):
     )
 
 
-@pytest.mark.parametrize("round_", range(40))
+@pytest.mark.parametrize("round_", extended_except(range(40), *range(10)))
 def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch, seed, round_):
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"

@@ -19,6 +19,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient, get_consumer_group
 from stream_jobs.shard_sets import parse_shards
+from tests.support.cases import extended_except
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release
@@ -85,6 +86,7 @@ def _deleted(admin: KafkaAdminClient, group: str) -> bool:
     return True
 
 
+@pytest.mark.parametrize("services", extended_except(["embedded", "real"], "embedded"), indirect=True)
 def test_bridge_joining_or_leaving_moves_only_its_share_of_shards(services: Services, tmp_path: Path) -> None:
     with ShardsChain(services, tmp_path, devices=20, options=OPTIONS) as chain:
         bridges = [chain.bridge]

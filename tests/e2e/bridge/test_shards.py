@@ -7,8 +7,11 @@ import signal
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 import lake
 from edgewater import limits
+from tests.support.cases import extended_except
 from tests.support.fakes.worker_fakes import COUNTING_JOB
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services, embedded_services
@@ -22,6 +25,7 @@ CRASHES = {
 """Crash points before and after the OUT and IN markers of a shard move."""
 
 
+@pytest.mark.parametrize("services", extended_except(["embedded", "real"], "embedded"), indirect=True)
 def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(services: Services, tmp_path: Path) -> None:
     crashes = CRASHES[services.kind]
     with ShardsChain(services, tmp_path) as chain:

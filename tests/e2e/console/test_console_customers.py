@@ -132,7 +132,10 @@ def select_option(browser, selector, text):
     )
 
 
-@pytest.mark.parametrize(("site", "other", "size"), [("oakfield", "elmwood", LAPTOP), ("elmwood", "oakfield", PHONE)])
+@pytest.mark.parametrize(
+    ("site", "other", "size"),
+    [pytest.param("oakfield", "elmwood", LAPTOP, marks=pytest.mark.extended), ("elmwood", "oakfield", PHONE)],
+)
 def test_each_page_shows_a_customer_only_their_devices_and_what_works(browser, stack, dashboard, site, other, size):
     first, *_, last = list_devices(site)
     expected_texts = {

@@ -14,6 +14,7 @@ from lake.commits import open_commits
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_dashboards import IS_DRAWN, LAPTOP, PHONE, WALL, choose, create, open_dashboard
 from tests.e2e.console.test_console_states import click, press
+from tests.support.cases import extended_except
 from tests.support.fakes.fake_controller import install_fake_controller
 from tests.support.fakes.fake_stack import FakeStack
 from tests.support.required import NODE_MODULES, requires
@@ -100,7 +101,7 @@ def list_clipped_texts(browser):
     return await_value(browser, f"{frames}.then(findClippedTexts)")
 
 
-@pytest.mark.parametrize("size", [PHONE, LAPTOP, WALL])
+@pytest.mark.parametrize("size", extended_except([PHONE, LAPTOP, WALL], PHONE, WALL))
 def test_no_text_is_clipped(browser, stack, board, size):
     clipped = {page: list_clipped_texts(browser) for page in visit_pages(browser, stack, board, size, "light")}
     assert {page: texts for page, texts in clipped.items() if texts} == {}
@@ -115,7 +116,9 @@ def list_violations(browser):
     return [(violation["id"], violation["nodes"][0]["html"][:200]) for violation in violations]
 
 
-@pytest.mark.parametrize(("size", "theme"), [(LAPTOP, "light"), (LAPTOP, "dark"), (PHONE, "dark")])
+@pytest.mark.parametrize(
+    ("size", "theme"), [(LAPTOP, "light"), pytest.param(LAPTOP, "dark", marks=pytest.mark.extended), (PHONE, "dark")]
+)
 def test_pages_and_dialogs_pass_the_checks_of_axe_core(browser, stack, board, size, theme):
     requires("node-modules")
     found = {page: list_violations(browser) for page in visit_pages(browser, stack, board, size, theme)}

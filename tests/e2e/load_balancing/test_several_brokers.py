@@ -20,6 +20,7 @@ from edgewater.protocol.load_balancing import STRATEGIES, parse_endpoints
 from edgewater.protocol.topics import ack_topic
 from tests.e2e.bridge.test_bridge import _bridge, _check, _drained, _ready, _status
 from tests.e2e.mappings.test_mapping import deduplicated, mapping, ready, status
+from tests.support.cases import extended_except
 from tests.support.fakes.bridge_device import ScriptedDevice
 from tests.support.processes import Product
 from tests.support.required import requires
@@ -213,7 +214,7 @@ def _killed_with_everything(services: Services, version: str, body_bytes: int) -
     return found
 
 
-@pytest.mark.parametrize("version", ["3.1.1", "5"])
+@pytest.mark.parametrize("version", extended_except(["3.1.1", "5"], "5"))
 def test_each_batch_is_accepted_once_after_mosquitto_is_killed_with_full_queues(
     embedded_log: EmbeddedLog, tmp_path: Path, version: str
 ) -> None:

@@ -23,6 +23,7 @@ from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
 from stream_jobs.kafka_client import LogClient, LogProducer
 from stream_jobs.mappings.writing.sessions import SharedProducerNames
 from stream_jobs.mappings.writing.shard_placement import compute_placements
+from tests.support.cases import extended_except
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
@@ -99,6 +100,7 @@ def deduplicated(log: EmbeddedLog | Any) -> tuple[Counter[tuple[Any, ...]], list
     return rows, letters, len(sessions)
 
 
+@pytest.mark.parametrize("services", extended_except(["embedded", "real"], "embedded"), indirect=True)
 def test_mapping_turns_valid_messages_into_rows_and_invalid_ones_into_dead_letters(services: Services) -> None:
     process = mapping(services.directory, services.mqtt_url, services.log)
     with process, MqttClient(services.mqtt.host, services.mqtt.port, "devices") as devices:

@@ -33,6 +33,7 @@ from lake.stores.object_store_url import StoreAddress
 from lake.tables.aggregate import partials_from
 from lake.tables.delta_log_cache import COMMITS_BETWEEN_CHECKPOINTS_REMOTE
 from lake.transaction_log.log_state import LakeParameters
+from tests.support.cases import extended_except
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
@@ -54,7 +55,7 @@ WRITERS = 4
 TRANSACTIONS = 3
 
 
-on_both_stores = pytest.mark.parametrize("store", ["moto", "seaweedfs"], indirect=True)
+on_both_stores = pytest.mark.parametrize("store", extended_except(["moto", "seaweedfs"], "seaweedfs"), indirect=True)
 
 
 @pytest.fixture(scope="module")

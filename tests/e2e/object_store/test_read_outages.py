@@ -13,6 +13,7 @@ from lake.query.errors import QueryTimeoutError
 from lake.stores import retries, small_files
 from lake.stores.object_store_url import REQUEST_TIMEOUT_S
 from lake.views.file_summaries import read_time_ranges
+from tests.support.cases import extended_except
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import FaultProxy, Faults
 
@@ -70,7 +71,7 @@ every_read = pytest.mark.parametrize("read", [query, query_with_cache, list_devi
 
 
 @every_read
-@pytest.mark.parametrize("fault", ["reset", "errors"])
+@pytest.mark.parametrize("fault", extended_except(["reset", "errors"], "reset"))
 def test_read_succeeds_after_a_short_outage(snapshot, proxy, read, fault):
     proxy.faults = Faults(1, only=".parquet", times=3, **{fault: 1.0})
     assert read(snapshot)

@@ -26,6 +26,7 @@ from edgewater_server.console_users import read_users, set_password, verify_pass
 from edgewater_server.repair.file_checks import check_before_start
 from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, create_status_topic
 from stream_jobs.kafka_connection import KafkaConnection
+from tests.support.cases import extended_except
 from tests.support.faults.bad_disk import DAMAGES, delete, flip, truncate
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.running_stack import RunningStack
@@ -202,7 +203,7 @@ def test_every_file_is_classified_and_every_kind_exists(fleet: Fleet) -> None:
     assert not (fleet.data_dir / "damaged").exists()
 
 
-@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip, delete))
 def test_start_names_each_damaged_file_until_it_is_replaced_or_repaired(fleet: Fleet, damage: Damage) -> None:
     for path in list_files(fleet, Outcome.REPLACED, Outcome.REPORTED):
         reset(fleet)
@@ -217,7 +218,7 @@ def test_start_names_each_damaged_file_until_it_is_replaced_or_repaired(fleet: F
         assert read_start_messages(fleet) == ""
 
 
-@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip, delete))
 def test_repair_finds_and_restores_each_file_with_its_own_checks(
     fleet: Fleet, damage: Damage, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,6 +18,7 @@ from edgewater_server.demo.verify import compare_with_ledgers
 from edgewater_server.log_server.catalog import TopicCatalog
 from edgewater_server.log_server.synced_offset import load_synced_offset
 from lake.commits import open_commits
+from tests.support.cases import extended_except
 from tests.support.faults.bad_disk import delete, flip, truncate
 from tests.support.forked import run
 from tests.support.processes import edgewater
@@ -133,7 +134,9 @@ def test_bad_record_is_reported_and_only_its_batch_is_given_up(data: Path, tmp_p
     run(edgewater("backup", tmp_path / "copies", "--dir", data), check=True)
 
 
-@pytest.mark.parametrize("damage", [flip_unwritten_batch, truncate, delete])
+@pytest.mark.parametrize(
+    "damage", extended_except([flip_unwritten_batch, truncate, delete], flip_unwritten_batch, delete)
+)
 def test_backup_restores_the_exact_bytes(data: Path, original: Path, damage: Callable[[Path], None]) -> None:
     segment = find_segment(data)
     content = segment.read_bytes()

@@ -20,6 +20,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock
+from tests.support.cases import extended_except
 from tests.support.data.spooled import append_batches, batch, body, open_spool, value_of
 from tests.support.fakes.sender_bench import Bench
 from tests.support.faults.chaos_disk import full_disk, small_disk
@@ -128,7 +129,7 @@ def open_card(mount):
         card.spool.close()
 
 
-@pytest.mark.parametrize("size", ["2m", "5m", "7m", "11m", "16m"])
+@pytest.mark.parametrize("size", extended_except(["2m", "5m", "7m", "11m", "16m"], "2m", "7m"))
 @pytest.mark.parametrize("interruption", ["none", "stop", "kill"])
 def test_backlog_that_filled_the_disk_is_deleted_although_a_log_takes_the_rest(open_card, tmp_path, size, interruption):
     card = open_card(size)
