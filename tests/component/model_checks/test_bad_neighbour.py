@@ -300,6 +300,7 @@ async def run_beside(faults, folder, seed, monkeypatch):
             neighbour.check(site)
 
 
+@pytest.mark.extended  # The next test makes the same checks for all faults together.
 @pytest.mark.parametrize("fault", FAULTS)
 def test_faulty_device_is_named_and_holds_back_no_other(fault, tmp_path, seed, monkeypatch):
     asyncio.run(run_beside([fault], tmp_path, seed, monkeypatch))

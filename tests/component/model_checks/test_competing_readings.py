@@ -16,6 +16,7 @@ from tests.property.derived import operations as op
 from tests.property.derived.oracle import NEVER, Inputs, Oracle, Row, _pivot
 from tests.property.derived.steps import STEPS, Step
 from tests.simulation.lake_transaction.sabotages import Edit, edited
+from tests.support.cases import extended_except
 
 HOUR_S = 3600
 HOUR_US = HOUR_S * 1_000_000
@@ -94,9 +95,7 @@ def generate_scenario(seed: int) -> list[op.Operation]:
     return [*start, *(operation for episode in episodes for operation in episode), op.Wait(2 * HOUR_S), op.Settle()]
 
 
-@pytest.mark.parametrize(
-    "number", [pytest.param(number, marks=() if number < 2 else pytest.mark.extended) for number in range(16)]
-)
+@pytest.mark.parametrize("number", extended_except(range(16), 0))
 def test_tables_steps_and_views_keep_their_readings(seed: int, number: int) -> None:
     assert model.run_scenario(generate_scenario(seed + number))["equal"] >= 10
 

@@ -17,6 +17,7 @@ import pytest
 from edge_agent.spool.spool import read_ledger
 from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
+from tests.support.cases import extended_except
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.ports import free_port, listens
 from tests.support.processes import Product, edgewater
@@ -46,7 +47,7 @@ CRASH_POINTS = [
 ]
 
 
-@pytest.fixture(params=["embedded_mqtt", "mosquitto"])
+@pytest.fixture(params=extended_except(["embedded_mqtt", "mosquitto"], "embedded_mqtt"))
 def broker(request: pytest.FixtureRequest) -> Server:
     """The embedded broker, then Mosquitto."""
     found: Server = request.getfixturevalue(request.param)

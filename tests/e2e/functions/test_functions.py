@@ -11,6 +11,7 @@ import pytest
 
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
+from tests.support.cases import extended_except
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.processes import Product, edgewater
 from tests.support.services.mqtt_client import MqttClient
@@ -35,7 +36,7 @@ def count(rows):
 """
 
 
-@pytest.fixture(params=["embedded_mqtt", "mosquitto"])
+@pytest.fixture(params=extended_except(["embedded_mqtt", "mosquitto"], "embedded_mqtt"))
 def broker(request: pytest.FixtureRequest) -> Server:
     """The embedded broker, then Mosquitto."""
     found: Server = request.getfixturevalue(request.param)
@@ -97,6 +98,7 @@ def listening(product: Product, *names: str) -> None:
     until(ready, what=f"{names} to run: {product.tail()}")
 
 
+@pytest.mark.parametrize("broker", ["embedded_mqtt", "mosquitto"], indirect=True)
 def test_message_flows_through_a_chain_of_on_topic_and_on_stream_functions(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:

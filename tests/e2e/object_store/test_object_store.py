@@ -136,7 +136,7 @@ def _storage(place: str) -> ObjectStorage:
     return ObjectStorage(StoreAddress.parse(place, os.environ))
 
 
-@on_both_stores
+@pytest.mark.parametrize("store", ["moto", "seaweedfs"], indirect=True)  # Only moto's lists have several pages.
 def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) -> None:
     storage = _storage(place)
     storage.make_folders()

@@ -144,8 +144,8 @@ def test_control_that_returns_much_later_keeps_only_off_and_its_run_time(well):
     "steps",
     [
         [{"b": 2}, {"a": 2}, {"a": 2, "b": 1}],
-        [{"a": 2, "b": 2}, {"a": 2, "b": 1}],
-        [{"a": 1, "b": 1}, {"a": 2, "b": 1}],
+        pytest.param([{"a": 2, "b": 2}, {"a": 2, "b": 1}], marks=pytest.mark.extended),
+        pytest.param([{"a": 1, "b": 1}, {"a": 2, "b": 1}], marks=pytest.mark.extended),
         [{"a": 1, "b": 2, "copy": 1}, {"b": 2, "copy": 1}],
         [{"b": 2, "c": 1, "d": 1}],
     ],

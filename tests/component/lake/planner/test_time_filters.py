@@ -33,6 +33,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS, READINGS_TEXT
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import extended_except
 from tests.support.data.registered_jobs import build_job
 from tests.support.services.postgres_port import serve_postgres
 from tests.support.services.served_console import serve_console
@@ -151,7 +152,7 @@ def clients(directory: Path, snapshot: InternalSnapshot) -> Iterator[Clients]:
         (f"WITH day AS (FROM means WHERE {YESTERDAY('start')}) SELECT sum(mean) OVER () FROM day", None, 24),
     ],
 )
-@pytest.mark.parametrize("timezone", ["UTC", "Asia/Tokyo"])
+@pytest.mark.parametrize("timezone", extended_except(["UTC", "Asia/Tokyo"], "Asia/Tokyo"))
 def test_question_about_a_day_reads_no_old_file(snapshot, sql: str, parameters, rows: int, timezone: str) -> None:
     assert snapshot.query(sql, parameters, timezone=timezone).arrow().num_rows == rows
 

@@ -155,8 +155,8 @@ RECENT = "o.device = r.device AND o.ts BETWEEN r.ts - INTERVAL '1 hour' AND r.ts
     ("tables", "match", "by_row"),
     [
         ("readings r JOIN orders o USING (device)", match_all, False),
-        ("orders o JOIN main.readings r USING (device)", match_all, False),
-        (f"readings r JOIN orders o ON {RECENT}", match_recent, False),
+        pytest.param("orders o JOIN main.readings r USING (device)", match_all, False, marks=pytest.mark.extended),
+        pytest.param(f"readings r JOIN orders o ON {RECENT}", match_recent, False, marks=pytest.mark.extended),
         (f"orders o JOIN (FROM readings) r ON {RECENT}", match_recent, False),
         (ASOF, match_last, False),
         (ASOF, match_last, True),

@@ -11,6 +11,7 @@ from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S, Notif
 from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.service import AlarmService
 from tests.component.edgewater_server.alarms.test_late_rows import Site
+from tests.support.cases import extended_except
 
 MAIL = 'mail = "shift@plant.example"\n'
 HOOK = 'http = "http://127.0.0.1/"\n'
@@ -185,7 +186,7 @@ def test_webhook_gets_another_alarm_after_one_turn_of_a_backlog(store):
     assert store.list_warnings() == []
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", extended_except(range(2), 0))
 def test_webhook_with_a_backlog_gets_each_devices_messages_in_order(store, seed):
     store.configure(HOOK)
     rng = random.Random(seed)

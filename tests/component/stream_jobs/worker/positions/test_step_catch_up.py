@@ -26,6 +26,7 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions import step_catch_up
 from stream_jobs.worker.positions.removed_steps import list_jobs_without_steps, record_removed_steps
 from stream_jobs.worker.writing.lake_writer import LakeWriter
+from tests.support.cases import extended_except
 from tests.support.fakes.worker_fakes import NOW_US, Link, MemoryLake, MemoryLog, readings_message
 
 FIRST = "first readings a"
@@ -309,9 +310,7 @@ def test_edit_fences_a_process_that_still_runs_the_previous_version(plant: Plant
         plant.consume()
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(3, 20))]
-)
+@pytest.mark.parametrize("seed", extended_except(range(20), 0))
 def test_random_edits_kills_and_duplicates_leave_every_row_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(step_catch_up, "PART_BYTES_MAX", 600)
     rng = random.Random(seed)
