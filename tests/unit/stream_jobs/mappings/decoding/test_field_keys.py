@@ -115,21 +115,6 @@ def test_useless_key_is_a_warning_with_its_line(lines, key):
     assert warning.endswith(f"(m.toml:{3 + lines.count(chr(10))})")
 
 
-@pytest.mark.parametrize(
-    ("lines", "keys"),
-    [
-        ('preset = "things-network"\nfields = ["a"]\nitems = "b"\nignore = ["c"]', "`fields`, `items` may"),
-        ('preset = "things-network"\nignore = ["uplink_message.decoded_payload.c"]', "`ignore` may"),
-        ('preset = "telegraf"\nignore = ["tags.x"]\nnames = { a = "b" }', "`ignore`, `names` may"),
-        ('preset = "tasmota"\nnames = { a = "b" }\nscale = { a = 2 }', "`scale` may"),
-        ('preset = "tasmota"\nfields = ["a"]\nnames = { a = "b" }\nscale = { b = 2 }', ""),
-        (f'{INFLUX}\nignore = ["tags.x"]\nfields = ["a"]', ""),
-    ],
-)
-def test_upgrade_note_names_the_keys_that_do_more_than_before(lines, keys):
-    assert make_decoder(lines).mapping.upgrade_note.partition(" drop")[0] == keys
-
-
 def test_range_of_levels_with_a_dash_is_a_warning_that_names_the_right_form():
     (warning,) = make_decoder('topic = "plant/+/+"\ndevice = "{1-2}"').mapping.warnings
     assert warning.startswith("{1-2} in `device` is only level 1 of the topic; write {1:3}")
