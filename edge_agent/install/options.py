@@ -146,10 +146,13 @@ def _will_have_certificate(options: InstallOptions, layout: InstallLayout) -> bo
     return bool(options.requests_certificate or options.identity or get_identity_setting(layout))
 
 
-def read_installed_settings(layout: InstallLayout) -> AgentSettings | None:
+def read_installed_settings(layout: InstallLayout, *, skip_unknown: bool = False) -> AgentSettings | None:
     """Return the installed agent's settings, or None if there are none. Raise SettingsError if they are invalid."""
     path = layout.resolve(layout.settings)
-    return load_settings(AgentSettings, "agent", file=path, environment={}) if path.exists() else None
+    if not path.exists():
+        return None
+    on_unknown = (lambda _error: None) if skip_unknown else None
+    return load_settings(AgentSettings, "agent", file=path, environment={}, on_unknown=on_unknown)
 
 
 def get_identity_setting(layout: InstallLayout) -> str:

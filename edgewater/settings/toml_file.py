@@ -43,10 +43,16 @@ class TomlFile:
         """Read and parse the file. Raise SettingsError with the file, the line if known, and the next step."""
         text = decode_edited_file(path, _read_bytes(path))
         try:
-            return cls(path, text, tomllib.loads(text))
+            tables = tomllib.loads(text)
         # ValueError covers TOMLDecodeError and integers with too many digits.
         except (ValueError, RecursionError) as error:
             raise SettingsError(_syntax_error_message(path, text, error)) from None
+
+        # The installer of 0.1 wrote `mqtt_urls` on each device, and the agent cannot rewrite that file.
+        agent = tables.get("agent")
+        if isinstance(agent, dict) and "mqtt_urls" in agent and "mqtt" not in agent:
+            agent["mqtt"] = agent.pop("mqtt_urls")
+        return cls(path, text, tables)
 
     def location(self, *keys: str | int) -> str:
         """Return `file:line` for the key at this path, or only the file if the line is unknown.

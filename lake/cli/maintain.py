@@ -35,7 +35,7 @@ until --confirm-clock."""
 
 
 def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add `maintain` and its hidden alias `upkeep`."""
+    """Add `maintain`."""
     parser = add_command(
         commands,
         "maintain",
@@ -44,7 +44,6 @@ def add_maintain_command(commands: argparse._SubParsersAction[argparse.ArgumentP
         "  edgewater lake maintain --once\n  edgewater lake maintain --retention readings=30d,readings_1m=2y\n",
         _DESCRIPTION,
     )
-    commands.choices["upkeep"] = parser
     parser.add_argument("--once", action="store_true", help="do all pending work without throttling, then exit")
     parser.add_argument(
         "--retention", default="", metavar="TABLE=AGE,...", help="delete older rows; AGE like 12h, 30d, 2y"

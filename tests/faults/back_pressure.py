@@ -30,7 +30,7 @@ OPTIONS = {
         "10",
         "--buffer-bytes-max",
         str(BUFFER_BYTES_MAX),
-        "--step-bytes-max",
+        "--transaction-bytes-max",
         str(2 * MIB),
     ),
 }

@@ -382,8 +382,8 @@ OPTIONS = {
     "agent": ("--stall-s", "0.5", "--drain-timeout-s", "240", "--stream-priorities", f"{PICTURES}=2"),
     "bridge": ("--session-timeout-s", "2", "--checkpoint-interval-s", "1", "--checkpoint-records", "100",
                "--delivery-timeout-s", "3", "--log-timeout-s", "2", "--partitions", "6"),
-    "worker": ("--session-timeout-s", "2", "--commit-interval-s", "0.2", "--held-s", "2", "--log-timeout-s", "2",
-               "--upkeep-share", "0.3"),
+    "worker": ("--session-timeout-s", "2", "--commit-interval-s", "0.2", "--commit-delay-max-s", "2",
+               "--log-timeout-s", "2", "--maintenance-share", "0.3"),
 }  # fmt: skip
 
 

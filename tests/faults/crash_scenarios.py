@@ -87,11 +87,11 @@ OPTIONS = {
     "bridge": ("--checkpoint-interval-s", "0.2", "--checkpoint-records", "20", "--session-timeout-s", "1",
                "--partitions", "2"),
     "worker": (
-        "--session-timeout-s", "2", "--commit-interval-s", "0.1", "--held-s", "0", "--upkeep-share", "0.4",
-        "--log-kept-s", "0",
+        "--session-timeout-s", "2", "--commit-interval-s", "0.1", "--commit-delay-max-s", "0",
+        "--maintenance-share", "0.4", "--log-retention-s", "0",
     ),
 }  # fmt: skip
-LOG_OPTIONS = ("--segment-bytes", "16384", "--upkeep-interval-ms", "200")
+LOG_OPTIONS = ("--segment-bytes", "16384", "--maintenance-interval-ms", "200")
 
 
 def covered_by(point: str) -> str:

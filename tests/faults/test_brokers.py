@@ -50,7 +50,7 @@ def test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing
     for name, value in (
         ("AGENT__MQTT_VERSION", "5"),
         ("BRIDGE__MQTT_VERSION", "5"),
-        ("AGENT__BROKER_RETURN_S", str(RETURN_S)),
+        ("AGENT__BROKER_FAILBACK_S", str(RETURN_S)),
     ):
         monkeypatch.setenv(f"EDGEWATER_{name}", value)
     with Brokers(tmp_path) as brokers, EmbeddedLog(tmp_path / "log", tmp_path / "run") as log:

@@ -51,7 +51,7 @@ def server() -> Iterator[Forks]:
     """Yield a fork server that starts maintenance processes."""
     with forks() as server:
         yield server
-    print(f"figure: {COUNTS.figure('lake upkeep')}")
+    print(f"figure: {COUNTS.figure('lake maintain')}")
 
 
 @pytest.fixture(scope="module")

@@ -104,7 +104,7 @@ def append(log: EmbeddedLog, name: str, values: list[bytes], partition: int = 0)
 def test_topic_change_interrupted_by_sigkill_completes_on_retry(tmp_path: Path) -> None:
     """A recreated topic must not inherit committed offsets, or consumers would skip its first records."""
     file = tmp_path / "crash"
-    log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--upkeep-interval-ms", "200")
+    log = EmbeddedLog(tmp_path / "log", tmp_path / "run", "--maintenance-interval-ms", "200")
     log.process.environment = {"EDGEWATER_CRASH_POINT": f"@{file}"}
     with log:
         assert change_topic(log, "create", "kept") == DONE

@@ -69,7 +69,7 @@ def test_rejected_mqtt_password_is_absent_from_output_files_and_child_processes(
     run.mkdir()
     (run / "broken.py").write_text(FUNCTION)
     (run / "edgewater.toml").write_text(
-        f'[mapping]\nmqtt_url = "{url}"\n[[mappings]]\nname = "z"\npreset = "zigbee2mqtt"\n'
+        f'[mapping]\nmqtt = "{url}"\n[[mappings]]\nname = "z"\npreset = "zigbee2mqtt"\n'
     )
     agent = Product(
         run, "agent-a",

@@ -144,7 +144,7 @@ def test_unreadable_mqtt_payloads_land_in_dead_letters_with_topic_and_reason(tmp
         )  # fmt: skip
         worker = edgewater(
             "worker", "run", "--bootstrap-servers", services.bootstrap_servers, "--lake", tmp_path / "lake",
-            "--run-dir", run_dir, "--commit-interval-s", "0.1", "--held-s", "0",
+            "--run-dir", run_dir, "--commit-interval-s", "0.1", "--commit-delay-max-s", "0",
         )  # fmt: skip
         with Product(run_dir, "bridge", bridge), Product(run_dir, "worker", worker) as landing:
             landing.ready()

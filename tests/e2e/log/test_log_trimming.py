@@ -27,8 +27,8 @@ from tests.support.wait import DEADLINE_S, until
 
 FULL_BYTES = 500_000
 TRIMS_SOON = {
-    "EDGEWATER_WORKER__LOG_KEPT_S": "0",
-    "EDGEWATER_WORKER__UPKEEP_SHARE": "0.9",
+    "EDGEWATER_WORKER__LOG_RETENTION_S": "0",
+    "EDGEWATER_WORKER__MAINTENANCE_SHARE": "0.9",
     "EDGEWATER_WORKER__COMMIT_DELAY_MAX_S": "1",  # Only committed records are trimmed.
 }
 
@@ -105,7 +105,7 @@ def test_quiet_log_that_no_bridge_has_written_is_trimmed_to_its_last_record(serv
 def small_log(directory: Path, bytes_max: int) -> Iterator[tuple[EmbeddedLog, ShardsChain]]:
     """Yield a pipeline whose log is trimmed without delay and rejects appends at `bytes_max` (0 for no limit)."""
     run_dir = directory / "run"
-    options = ("--segment-bytes", "16384", "--upkeep-interval-ms", "200", "--bytes-max", str(bytes_max))
+    options = ("--segment-bytes", "16384", "--maintenance-interval-ms", "200", "--bytes-max", str(bytes_max))
     with EmbeddedMqtt(run_dir) as mqtt, EmbeddedLog(directory / "log", run_dir, *options) as log:
         services = Services(kind="embedded", directory=directory, mqtt=mqtt, log=log)
         # The log is retained from the oldest checkpoint on, so checkpoints must be frequent.

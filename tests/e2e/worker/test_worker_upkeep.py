@@ -26,7 +26,7 @@ def test_worker_compacts_files_under_load_and_keeps_each_row_once(chain: Chain) 
     rng = random.Random(7)
     settings = {
         "EDGEWATER_WORKER__COMMIT_INTERVAL_S": "0.02",
-        "EDGEWATER_WORKER__UPKEEP_SHARE": "1",
+        "EDGEWATER_WORKER__MAINTENANCE_SHARE": "1",
         "EDGEWATER_WORKER__RETENTION": "skipped=1h",
     }
     with chain.worker(**settings) as worker:

@@ -51,7 +51,7 @@ class Chain:
             "name": name,
             "session-timeout-s": SESSION_TIMEOUT_S,
             "commit-interval-s": 0.1,
-            "held-s": 0,
+            "commit-delay-max-s": 0,
         }
         options |= {} if job is None else {"job": job}
         flags = [str(part) for option, value in options.items() for part in (f"--{option}", value)]

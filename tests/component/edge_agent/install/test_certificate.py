@@ -131,6 +131,18 @@ def test_joining_again_keeps_the_name_the_key_and_the_spool_folder(machine: Mach
     assert machine.read_files() == before
 
 
+@pytest.mark.parametrize("line", ["mqtt_urls =", "broker_return_s = 60\nmqtt ="])
+def test_joining_again_keeps_the_spool_folder_of_settings_with_an_old_name(machine: Machine, line: str) -> None:
+    token = machine.make_token()
+    assert machine.install(token, "--device", "pump-7", "--dir", str(machine.home / "ssd")) == 0
+    text = machine.layout.settings.read_text()
+    assert "\nmqtt =" in text
+    machine.layout.settings.write_text(text.replace("\nmqtt =", f"\n{line}"))
+
+    assert machine.install(token) == 0
+    assert f'dir = "{machine.home / "ssd"}"' in machine.layout.settings.read_text()
+
+
 def test_key_of_an_installation_that_failed_later_is_used_by_the_next_one(machine: Machine) -> None:
     def fail(*_arguments: object) -> None:
         raise StopError("the disk is full")

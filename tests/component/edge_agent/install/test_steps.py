@@ -114,7 +114,7 @@ def test_generated_settings_name_the_defaults_that_apply_once_the_overrides_are_
     assert {name: getattr(without_overrides, name) for name in named_defaults} == named_defaults
 
 
-@pytest.mark.parametrize(("flags", "expected"), [([], False), (["--no-rollback"], True), (["--no-way-back"], True)])
+@pytest.mark.parametrize(("flags", "expected"), [([], False), (["--no-rollback"], True)])
 def test_upgrade_accepts_no_rollback_and_its_former_name(flags: list[str], expected: bool) -> None:
     assert command_parser("agent").parse_args(["upgrade", *flags]).no_rollback is expected
 

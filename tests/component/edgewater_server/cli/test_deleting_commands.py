@@ -176,7 +176,7 @@ def test_refused_undo_can_be_repeated_with_dir(capsys: pytest.CaptureFixture[str
         ("import a.csv --replace --preview", False),
         ("jobs rerun hot.py --diff", False),
         ("lake doctor", False),
-        ("lake doctor --mend", True),
+        ("lake doctor --repair", True),
         ("lake keep-files", False),
         ("lake load prices prices.csv", False),
         ("lake maintain --once", False),

@@ -103,6 +103,25 @@ def test_retention_goes_on_if_the_broken_settings_have_the_same_worker_section(t
     assert stand_ins == [str(FILE)]
 
 
+@pytest.mark.parametrize("line", ["log_kept_s = 604800", "upkeep = false"])
+def test_unknown_setting_in_the_file_and_in_its_copy_stops_the_start(line: str) -> None:
+    FILE.write_text(f"{GOOD}{line}\n")
+    KeptVersions(DATA).replace({Program(SETTINGS, FILE): read_settings(FILE)})
+
+    with pytest.raises(
+        EdgewaterError, match=rf"edgewater\.toml:4 \[worker\]: there is no setting '{line.split(maxsplit=1)[0]}'"
+    ):
+        boot()
+
+
+@pytest.mark.parametrize("name", ["log_kept_s", "upkeep"])
+def test_unknown_variable_stops_the_start_despite_a_good_copy(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(f"EDGEWATER_WORKER__{name.upper()}", "0")
+
+    with pytest.raises(EdgewaterError, match=f"there is no setting '{name}'"):
+        boot()
+
+
 def boot_after_failed_start(text: str, monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[UpCommand], None]):
     def fail_with_saved_settings(up: UpCommand) -> None:
         if up._plan.stand_in is None:

@@ -270,9 +270,8 @@ def test_only_old_temporary_files_are_deleted(here: lake.Lake) -> None:
     assert (young.exists(), [path.exists() for path in old]) == (True, [False, False])
 
 
-@pytest.mark.parametrize("repair_flag", ["--repair", "--mend"])
 def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
-    here: lake.Lake, capsys: pytest.CaptureFixture[str], repair_flag: str
+    here: lake.Lake, capsys: pytest.CaptureFixture[str]
 ) -> None:
     from tests.component.lake.cli.test_commands import _run
 
@@ -290,15 +289,5 @@ def test_doctor_command_exits_1_for_a_problem_and_0_after_repair(
     assert {**json.loads(line), "evidence": "", "mend": ""} == {
         "check": "staged", "subject": "given up", "evidence": "", "mend": "", "mended": False,
     }  # fmt: skip
-    assert _run("doctor", "--dir", here.location, repair_flag) == 0
+    assert _run("doctor", "--dir", here.location, "--repair") == 0
     assert capsys.readouterr().out.startswith("repaired  staged    1 file ")
-
-
-def test_doctor_help_shows_repair_and_hides_its_former_name(capsys: pytest.CaptureFixture[str]) -> None:
-    from tests.component.lake.cli.test_commands import _run
-
-    with pytest.raises(SystemExit):
-        _run("doctor", "--help")
-    help_text = capsys.readouterr().out
-    assert "--repair" in help_text
-    assert "--mend" not in help_text

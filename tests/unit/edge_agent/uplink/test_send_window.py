@@ -396,7 +396,7 @@ class TestReconnect:
         found.record_success("a", 0.0)
         assert found.pop_due_failback(1e9) == ""
 
-    def test_failback_is_disabled_when_broker_return_s_is_zero(self) -> None:
+    def test_failback_is_disabled_when_broker_failback_s_is_zero(self) -> None:
         found = ReconnectPolicy([Endpoint("a"), Endpoint("b")], "random", random.Random(1), return_s=0.0)
         found.record_failure("a", 0.0)
         found.record_success("b", 0.0)

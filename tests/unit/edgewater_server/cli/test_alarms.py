@@ -6,19 +6,9 @@ from datetime import UTC, datetime
 
 import pyarrow as pa
 
-from edgewater.cli.dispatch import command_parser
 from edgewater.cli.main import main
 from edgewater_server.alarms.table import ALARMS, SCHEMA
 from lake.commits import open_commits
-
-
-def test_confirm_is_a_hidden_alias_of_ack() -> None:
-    parser = command_parser("alarms")
-    ack, confirm = (parser.parse_args([name, "17", "--note", "on my way"]) for name in ("ack", "confirm"))
-    assert (confirm.run, confirm.number, confirm.note) == (ack.run, 17, "on my way")
-    assert "ack" in parser.subcommands
-    assert "confirm" not in parser.subcommands
-    assert "confirm" not in parser.format_help()
 
 
 def test_close_records_the_note_and_refuses_an_alarm_that_is_not_open(tmp_path, capsys) -> None:

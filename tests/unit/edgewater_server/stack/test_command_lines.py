@@ -56,7 +56,7 @@ def services_of_up(folder: Path, settings: str, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize(
     ("section", "name"),
-    [("bridge", "mqtt"), ("bridge", "mqtt_url"), ("gateway", "mqtt"), ("mapping", "mqtt"), ("agent", "mqtt_urls")],
+    [("bridge", "mqtt"), ("gateway", "mqtt"), ("mapping", "mqtt"), ("agent", "mqtt")],
 )
 @pytest.mark.parametrize("source", ["file", "environment"])
 def test_a_broker_password_reaches_its_service_and_no_command_line(

@@ -212,7 +212,7 @@ def test_each_alert_is_printed_once_whether_it_is_an_event_a_loss_or_lasting(tmp
         ("[agent]\naccept_deployments = true\n", r"c\.toml:2 \[agent\] accept_deployments: .*the CA's key"),
         ("[bridge]\nname = 'x'\nbootstrap_servers = 'k:1'\n", r"c\.toml:3 \[bridge\] bootstrap_servers: .*Kafka"),
         ("[worker]\njob = 'hot.py'\n", r"c\.toml:2 \[worker\] job: .* edgewater up hot\.py"),
-        ("[mapping]\nmqtt_url = 'mqtt://house'\n", r"c\.toml:1 \[mapping\]: there is no \[\[mappings\]\] table"),
+        ("[mapping]\nmqtt = 'mqtt://house'\n", r"c\.toml:1 \[mapping\]: there is no \[\[mappings\]\] table"),
     ],
 )
 def test_unsupported_setting_is_rejected_with_its_line(tmp_path: Path, text: str, words: str) -> None:
@@ -237,7 +237,7 @@ def test_services_start_with_the_locations_and_brokers_of_the_settings_file(
 ) -> None:
     config = tmp_path / "c.toml"
     config.write_text(
-        "[bridge]\nmqtt_url = 'mqtt://house'\n[agent]\nmqtt_urls = 'mqtt://house'\ndir = 'spool'\n"
+        "[bridge]\nmqtt = 'mqtt://house'\n[agent]\nmqtt_urls = 'mqtt://house'\ndir = 'spool'\n"
         "[worker]\nlake = 's3://bucket/lake'\n[log]\ndir = 'here'\n"
     )  # fmt: skip
     stack = Stack(tmp_path, configuration=StackConfig(config))

@@ -133,9 +133,9 @@ def test_work_that_keeps_failing_does_not_raise_the_share(run):
     assert min(after - before for before, after in itertools.pairwise(later_s)) == pytest.approx(5 * PIECE_S)
 
 
-@pytest.mark.parametrize("name", ["maintenance_share", "upkeep_share"])
 @pytest.mark.parametrize("source", ["file", "environment", "flags"])
-def test_share_that_a_user_has_set_is_fixed_even_if_it_is_a_fifth(run_worker, tmp_path, source, name):
+def test_share_that_a_user_has_set_is_fixed_even_if_it_is_a_fifth(run_worker, tmp_path, source):
+    name = "maintenance_share"
     file = tmp_path / "edgewater.toml"
     file.write_text(f"[worker]\n{name} = 0.2\n")
     sources = {"file": file, "environment": {f"EDGEWATER_WORKER__{name.upper()}": "0.2"}, "flags": {name: "0.2"}}

@@ -187,7 +187,7 @@ def test_programs_are_notified_once_of_an_acknowledgement_and_of_a_removed_rule(
     stack.process.run_once()
     stack.lake.close()
     assert main(["alarms", "ack", "2", *where]) == 1
-    assert main(["alarms", "confirm", "1", "--note", "on my way", *where]) == 0
+    assert main(["alarms", "ack", "1", "--note", "on my way", *where]) == 0
     stack.process.run_once()
     stack.start_service().run_once()
     stack.file.write_text(HOT + ME.format(stack.told))

@@ -284,7 +284,7 @@ def test_malformed_users_file_prevents_start_and_keeps_the_previous_users(tmp_pa
 def test_password_command_stores_a_private_hash_and_keeps_the_role(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for words in (["--role", "look"], []):
+    for words in (["--role", "viewer"], []):
         monkeypatch.setattr("sys.stdin", io.StringIO(f"{WORDS}\n"))
         assert main(["console", "password", "guest", "--dir", str(tmp_path), *words]) == 0
     assert read_users(tmp_path)["guest"].role == "look"
@@ -384,10 +384,8 @@ def test_session_limit_drops_that_users_least_recently_used_session() -> None:
     assert all(sessions.find(token, known, 102) for token in ("0", "2", "new", "other"))
 
 
-@pytest.mark.parametrize(
-    ("role", "stored"), [("viewer", "look"), ("editor", "change"), ("look", "look"), ("change", "change")]
-)
-def test_role_option_accepts_new_and_former_names_and_stores_the_former(
+@pytest.mark.parametrize(("role", "stored"), [("viewer", "look"), ("editor", "change")])
+def test_role_option_is_stored_under_its_name_in_the_users_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str, stored: str
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{WORDS}\n"))
