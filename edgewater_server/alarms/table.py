@@ -17,7 +17,8 @@ import pyarrow as pa
 from edgewater.errors import RejectError
 from lake.commits import Commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.tables.schema import MERGE_RULE_KEY
+from lake.tables.alarm_tables import ALARM_TABLES
+from lake.tables.schema import arrow_schema
 from lake.user_transactions.commit import publish_all
 
 __all__ = [
@@ -26,7 +27,6 @@ __all__ = [
     "MESSAGES",
     "MOVED",
     "SCHEMA",
-    "TIME",
     "OpenAlarms",
     "acknowledge_alarm",
     "close_alarm",
@@ -34,7 +34,6 @@ __all__ = [
     "get_state_name",
     "list_alarms",
     "list_open_alarms_by_device",
-    "merged_column",
     "mute_alarm",
     "remove_start_time",
 ]
@@ -42,7 +41,7 @@ __all__ = [
 ALARMS = "edgewater_alarms"
 MESSAGES = "edgewater_messages"
 CALLS = "edgewater_calls"
-TIME = pa.timestamp("us", tz="UTC")
+SCHEMA = arrow_schema(ALARM_TABLES[ALARMS])
 LISTED_MAX = 1000
 MOVED = "moved"
 """The `answer` of a message that was handed to other destinations after an edit of the settings."""
@@ -51,32 +50,6 @@ _START_TIME = re.compile(r" since \d\d \S+ \d\d:\d\d\b")
 
 _Deliveries = dict[tuple[str, str], dict[str, Any]]
 """The latest message or call of one alarm, by receiver and destination."""
-
-
-def merged_column(name: str, kind: pa.DataType | None = None, fold: str = "last(changed_at)") -> pa.Field:
-    """Define a column of partial rows. By default it is a string column in which the latest value wins."""
-    return pa.field(name, pa.string() if kind is None else kind, metadata={MERGE_RULE_KEY: fold.encode()})
-
-
-SCHEMA = pa.schema(
-    [
-        merged_column("alarm", pa.int64(), "key"),
-        merged_column("changed_at", TIME, "max"),
-        *map(
-            merged_column,
-            ("state", "rule", "kind", "severity", "device", "site", "reading", "text", "subject", "reason"),
-        ),
-        *(merged_column(name, TIME) for name in ("since", "until", "condition_since", "condition_until")),
-        *(merged_column(name, pa.float64()) for name in ("value", "bound")),
-        merged_column("stream"),
-        *map(merged_column, ("told", "not_told")),
-        merged_column("late", pa.bool_()),
-        merged_column("confirmation_told", pa.bool_()),
-        # The columns that users write:
-        *map(merged_column, ("confirmed_by", "closed_by", "note")),
-        *(merged_column(name, TIME) for name in ("confirmed", "closed", "muted_until")),
-    ]
-)
 
 
 def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None = None) -> list[dict[str, Any]]:
@@ -94,7 +67,7 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
     deliveries = _read_deliveries(snapshot, alarms.keys())
 
     for number, row in alarms.items():
-        if row["state"] == "raised" and row.get("closed_by"):  # The service has not ended it yet, or is not running.
+        if row["state"] == "raised" and row["closed_by"]:  # The service has not ended it yet, or is not running.
             row.update(state="ended", until=row["closed"], reason=f"closed by {row['closed_by']}")
         row["text"] = remove_start_time(row["text"] or "")
         row["told"] = _describe_deliveries(deliveries[number]) or ", ".join((row["told"] or "").splitlines())
@@ -104,13 +77,13 @@ def list_alarms(snapshot: InternalSnapshot, since: datetime, device: str | None 
 def _read_deliveries(snapshot: InternalSnapshot, alarms: Collection[str]) -> defaultdict[str, _Deliveries]:
     """Return the deliveries of the alarms with these numbers."""
     deliveries = defaultdict[str, _Deliveries](dict)
-    if MESSAGES in snapshot.tables and "number" in {field.name for field in snapshot.columns(MESSAGES)}:
+    if MESSAGES in snapshot.tables:
         sql = f"FROM {MESSAGES} WHERE number IN ? AND answer IS DISTINCT FROM ? ORDER BY made_at"
         for message in snapshot.query(sql, [["", *alarms], MOVED]).dicts():
             latest = deliveries[message["number"]]
-            key = (message["receiver"], message.get("destination") or "")
+            key = (message["receiver"], message["destination"] or "")
             # A message that is failing stays visible while later ones wait behind it.
-            if key not in latest or latest[key]["answer"] or not latest[key].get("failure"):
+            if key not in latest or latest[key]["answer"] or not latest[key]["failure"]:
                 latest[key] = message
 
     if CALLS in snapshot.tables:
@@ -147,11 +120,9 @@ def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, OpenAlar
     """Summarize each device's open alarms, acknowledged or not."""
     if ALARMS not in snapshot.tables:
         return {}
-    # A table that an earlier release wrote may lack the column.
-    not_closed = "closed_by IS NULL" if "closed_by" in {field.name for field in snapshot.columns(ALARMS)} else "true"
     sql = f"""SELECT device, count(*) AS alarms, first(rule ORDER BY severity != 'critical', alarm DESC) AS rule,
             bool_or(severity = 'critical') AS is_critical
-        FROM {ALARMS} WHERE state = 'raised' AND device != '' AND {not_closed} GROUP BY device"""  # noqa: S608 - constants
+        FROM {ALARMS} WHERE state = 'raised' AND device != '' AND closed_by IS NULL GROUP BY device"""  # noqa: S608 - constants
     rows = snapshot.query(sql).dicts()
     return {row["device"]: OpenAlarms(row["alarms"], row["rule"] or "", bool(row["is_critical"])) for row in rows}
 
@@ -160,7 +131,7 @@ def _describe_deliveries(latest: _Deliveries) -> str:
     """Describe the latest message to each receiver and destination, such as `log, shift (b@plant.example: waits)`."""
     states = defaultdict[str, dict[str, str]](dict)
     for (receiver, label), message in sorted(latest.items()):
-        failure = message.get("failure")
+        failure = message["failure"]
         states[receiver][label] = message["answer"] or (f"failing: {failure}" if failure else "waits")
 
     parts = []
@@ -192,7 +163,7 @@ def close_alarm(lake: Commits, number: int, who: str, note: str = "", now: datet
     """Ask the service to end an alarm whose condition still holds. Raise RejectError unless the alarm is open."""
     now = now or datetime.now(UTC)
     alarm = _read_alarm(lake, number)
-    if alarm["state"] != "raised" or alarm.get("closed_by"):
+    if alarm["state"] != "raised" or alarm["closed_by"]:
         raise RejectError(f"alarm {number} is not open any more; `edgewater alarms list` shows those that are")
     _update_alarm(lake, alarm, now, closed_by=who, closed=now, note=note or None)
 

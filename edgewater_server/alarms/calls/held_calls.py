@@ -1,6 +1,6 @@
 """Keep the end calls that must wait for the last alarm of their target.
 
-A held call is stored as finished, so that a service of an earlier release does not make it during an alarm.
+A held call is stored as finished.
 
 Limits: HELD_MAX different calls for each target. Beyond that, the oldest is given up.
 """

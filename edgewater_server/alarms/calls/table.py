@@ -9,8 +9,10 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater_server.alarms.table import CALLS, TIME, merged_column
+from edgewater_server.alarms.table import CALLS
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.alarm_tables import ALARM_TABLES
+from lake.tables.schema import arrow_schema
 
 __all__ = ["REMOVED", "STALE", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
 
@@ -21,25 +23,11 @@ STALE = "the latest reading is too old"
 """The `detail` of a call that waits for a newer reading."""
 REMOVED = "the receiver has been removed, or has another target"
 
-_SCHEMA = pa.schema(
-    [
-        merged_column("call", pa.int64(), "key"),
-        merged_column("changed_at", TIME, "max"),
-        merged_column("alarm", pa.int64()),
-        *map(merged_column, ("rule", "receiver", "event", "device", "function", "arguments", "outcome", "detail")),
-        *(merged_column(name, pa.int64()) for name in ("status", "attempts")),
-        *map(merged_column, ("trace", "alarm_device", "reading")),
-        *(merged_column(name, TIME) for name in ("measured_at", "made_at", "expires_at", "finished_at")),
-        merged_column("run"),
-        *(merged_column(name, pa.bool_()) for name in ("restarted", "repeating")),
-        merged_column("repeats", pa.int64()),
-        *(merged_column(name, pa.bool_()) for name in ("held", "owed", "outdated")),
-    ]
-)
+_SCHEMA = arrow_schema(ALARM_TABLES[CALLS])
 _ADDED_COLUMNS = ("run", "restarted", "repeating", "repeats", "held", "owed", "outdated")
-"""These are null or missing in the rows of earlier releases."""
+"""These are null in the rows of earlier releases."""
 _RELEVANT_SQL = f"""SELECT *, count(*) OVER (PARTITION BY alarm, receiver) = 1 AS has_no_end FROM {CALLS}
-    QUALIFY has_no_end OR finished_at IS NULL OR {{flags}} OR finished_at > ? OR call = max(call) OVER ()
+    QUALIFY has_no_end OR finished_at IS NULL OR repeating OR held OR finished_at > ? OR call = max(call) OVER ()
     OR call = max(call) FILTER (outcome = 'done' OR (event = 'start' AND outcome IN ('failed', 'unknown')))
         OVER (PARTITION BY device, function)
     ORDER BY call"""  # noqa: S608 - constants
@@ -119,13 +107,11 @@ def load_relevant_calls(
     if CALLS not in snapshot.tables:
         return [], []
 
-    flags = [column.name for column in snapshot.columns(CALLS) if column.name in ("repeating", "held")]
-    sql = _RELEVANT_SQL.format(flags=" OR ".join(flags) or "false")
-    rows = snapshot.query(sql, [finished_after]).dicts()
+    rows = snapshot.query(_RELEVANT_SQL, [finished_after]).dicts()
     for row in rows:
         for name in _ADDED_COLUMNS:
-            if row.get(name) is None:
-                row.pop(name, None)
+            if row[name] is None:
+                del row[name]
 
     records = msgspec.convert(rows, prepare_type(list[CallRecord]))
     return records, [record for record, row in zip(records, rows, strict=True) if row["has_no_end"]]

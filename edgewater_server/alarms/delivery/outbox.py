@@ -24,32 +24,21 @@ import pyarrow as pa
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
 from edgewater_server.alarms.receivers.payloads import locate_topic
 from edgewater_server.alarms.redaction import SOMEBODY
-from edgewater_server.alarms.table import MESSAGES, MOVED, TIME, merged_column
+from edgewater_server.alarms.table import MESSAGES, MOVED
 from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.alarms.tracker import AlarmRecord
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.tables.alarm_tables import ALARM_TABLES
+from lake.tables.schema import arrow_schema
 
 from .destinations import Destination, DestinationBook
-from .notification import COUNTED, FIELDS, SENT, Notification
+from .notification import COUNTED, SENT, Notification
 from .stored_messages import decode_message, get_destination, get_position, query_last_ends, query_relevant_messages
 from .wording import build_fields, qualify_end, redact_record, summarize_record
 
 __all__ = ["NotificationOutbox"]
 
-_SCHEMA = pa.schema(
-    [
-        *(merged_column(name, fold="key") for name in ("message", "receiver", "destination")),
-        *(
-            merged_column(name, TIME, fold)
-            for name, fold in (("changed_at", "max"), ("made_at", "min"), ("sent_at", "max"), ("failed_at", "min"))
-        ),
-        *map(merged_column, (*FIELDS, "answer", "failure", "silent_devices")),
-        merged_column("position", pa.int64(), "min"),
-        merged_column("late", pa.bool_()),
-        merged_column("unconfirmed", pa.int64(), "max"),
-        merged_column("unconfirmed_at", TIME, "max"),
-    ]
-)
+_SCHEMA = arrow_schema(ALARM_TABLES[MESSAGES])
 _REGISTRY_FIELDS = ("name", "unit")
 """The fields that an edit of the registry would change. They keep their first value, as they may be in an address."""
 

@@ -23,7 +23,7 @@ def query_relevant_messages(snapshot: InternalSnapshot) -> list[dict[str, Any]]:
         return []
 
     condition, is_open = "is_waiting", "false"
-    if ALARMS in snapshot.tables and "number" in {column.name for column in snapshot.columns(MESSAGES)}:
+    if ALARMS in snapshot.tables:
         is_open = f"number IN (SELECT alarm::VARCHAR FROM {ALARMS} WHERE state = 'raised')"  # noqa: S608 - constants
         condition += " OR is_open OR number IN (SELECT number FROM messages WHERE is_waiting)"
     sql = f"""WITH messages AS (SELECT *, {_WAITING} AS is_waiting, {is_open} AS is_open FROM {MESSAGES})
@@ -35,8 +35,6 @@ def query_last_ends(snapshot: InternalSnapshot, receivers: list[str]) -> list[di
     """Return the last end that each destination of `receivers` was sent for each alarm key, the newest first."""
     if not receivers or MESSAGES not in snapshot.tables:
         return []
-    if not {"number", "destination"} <= {column.name for column in snapshot.columns(MESSAGES)}:
-        return []  # Only a release that knew no hosts has written the table.
 
     sql = f"""SELECT DISTINCT ON (receiver, destination, alarm, device, site, reading) * FROM {MESSAGES}
         WHERE receiver IN ? AND answer = ? AND event IN ('ended', 'taken back')

@@ -23,8 +23,10 @@ from lake.query.syntax.syntax_tree import walk_syntax_tree
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.saved_queries import parse_query
 from lake.tables.aggregate import is_mergeable
+from lake.tables.alarm_tables import ALARM_TABLES
 from lake.tables.minute_view import MINUTE_US
 from lake.tables.row_regions import find_row_region, region_condition
+from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
@@ -39,17 +41,10 @@ __all__ = [
     "UnsentRows",
     "build_export_query",
     "format_row_id",
-    "has_sent_column",
 ]
 
 SENT_ROWS = "edgewater_sent"
-SENT_SCHEMA = pa.schema(
-    [
-        *((name, pa.string()) for name in ("id", "receiver", "answer", "destination")),
-        ("destinations", pa.int64()),
-        ("row_time_us", pa.int64()),
-    ]
-)
+SENT_SCHEMA = arrow_schema(ALARM_TABLES[SENT_ROWS])
 """If the receiver has several addresses, `destination` is the one that answered, and `destinations` is their number.
 
 `row_time_us` is the time of the exported row. Releases before 0.7 did not record it.
@@ -166,7 +161,6 @@ class UnsentRows:
 
     def _compute_fingerprint(self, snapshot: InternalSnapshot) -> str:
         if self._untimed_records is None:
-            # Their number grows if a standby service of an earlier release has been active.
             self._untimed_records = _count_untimed_records(snapshot)
         columns = [(column.name, column.type, column.fold) for column in self._get_columns(snapshot)]
         conditions = [snapshot.get_source(self._result.table), columns, self._untimed_records]
@@ -201,7 +195,7 @@ class UnsentRows:
         sql = f"FROM ({self._build_rows_query(columns, region)}) r"
         sent = [SENT_ROWS] if SENT_ROWS in snapshot.tables else []
         if sent:
-            sql += f" ANTI JOIN ({self._build_finished_query(snapshot, sent_region)}) s ON s.id = r.{ID_COLUMN}"
+            sql += f" ANTI JOIN ({self._build_finished_query(sent_region)}) s ON s.id = r.{ID_COLUMN}"
         sql += f" ORDER BY {quote_identifier(self.order_column) if self.order_column else 'ALL'} LIMIT {limit}"
         if not columns or is_mergeable(columns):
             return snapshot.query(sql).arrow()
@@ -224,18 +218,14 @@ class UnsentRows:
         return f"""SELECT *, {format_row_id(table)} AS {ID_COLUMN}, {_format_time_us(columns)} AS {TIME_COLUMN}
             FROM {quote_identifier(table)} edgewater_row WHERE ({in_region}) AND ({self._result.where}\n)"""  # noqa: S608 - trusted
 
-    def _build_finished_query(self, snapshot: InternalSnapshot, region: Region) -> str:
+    def _build_finished_query(self, region: Region) -> str:
         """Return a query for the ids of the rows that this destination has had, or that all of their time have had."""
         sent = f"SELECT id FROM {SENT_ROWS} WHERE receiver = {quote_literal(self._result.receiver)}"  # noqa: S608
         if region != EVERYTHING:
-            if not has_sent_column(snapshot, "row_time_us"):
-                return f"{sent} AND false"
             spans = (f"row_time_us >= {span.start} AND row_time_us < {span.end}" for span in region)
             # The separate lower bound lets DuckDB skip row groups.
             sent += f" AND row_time_us >= {region[0].start} AND ({' OR '.join(spans)})"
 
-        if not has_sent_column(snapshot, "destination"):
-            return sent
         return f"""{sent} AND (destination IS NULL OR destination = {quote_literal(self._destination.label)})
             UNION ALL {sent} AND destination IS NOT NULL
             GROUP BY id HAVING count(DISTINCT destination) >= min(destinations)"""
@@ -255,15 +245,9 @@ def _format_time_us(columns: tuple[Column, ...]) -> str:
     return f"least(TRY(epoch_us({quote_identifier(time)})), {_NO_TIME_US})"  # `least` ignores a null.
 
 
-def has_sent_column(snapshot: InternalSnapshot, name: str) -> bool:
-    """Return True if SENT_ROWS exists and has this column. Earlier releases wrote fewer."""
-    return SENT_ROWS in snapshot.tables and any(column.name == name for column in snapshot.columns(SENT_ROWS))
-
-
 def _count_untimed_records(snapshot: InternalSnapshot) -> int:
     if SENT_ROWS not in snapshot.tables:
         return 0
-    condition = "row_time_us IS NULL" if has_sent_column(snapshot, "row_time_us") else "true"
-    sql = f"SELECT count(*) FROM {SENT_ROWS} WHERE {condition}"  # noqa: S608 - constants
+    sql = f"SELECT count(*) FROM {SENT_ROWS} WHERE row_time_us IS NULL"  # noqa: S608 - a constant
     count: int = snapshot.query_with([], sql, [SENT_ROWS], QueryLimits()).arrow()[0][0].as_py()
     return count

@@ -1,10 +1,10 @@
 """Choose the owner among the alarm services of a cluster, with a consumer group.
 
 The first name is the owner, but a service that cannot work is passed over by the rule of `stream_jobs/failover.py`. A
-member's rank is in its name, because the group's leader may be of release 0.8, which compares only names:
+member's rank is in its name:
 
     twenty zeros           a cluster's first host
-    the time of applying   a separate service, which so takes nothing away from one that works, or a host of 0.8
+    the time of applying   a separate service, which so takes nothing away from one that works
     further                a further host
     waiting                a first host that lacks a link, or has failed lately (see `preference.py`)
 
@@ -57,7 +57,7 @@ _WAITING_RANK = "waiting"
 
 
 class _Metadata(msgspec.Struct):
-    """What a member says besides its links and its lake. Earlier releases neither send nor read it."""
+    """What a member says besides its links and its lake."""
 
     is_owner: bool = False
 

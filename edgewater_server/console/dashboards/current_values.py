@@ -112,8 +112,7 @@ class CurrentValues:
         """Query which readings had an alarm in a time range."""
         if ALARMS not in self._snapshot.tables:
             return
-        # A table that an earlier release wrote has no column `stream`.
-        sql = f"""SELECT DISTINCT COLUMNS('^(device|reading|stream)$') FROM {ALARMS}
+        sql = f"""SELECT DISTINCT device, reading, stream FROM {ALARMS}
             WHERE state = 'ended' AND until >= ? AND since < ?"""  # noqa: S608 - constants
         times = [datetime.fromtimestamp(at, UTC) for at in (start_s, end_s)]
         rows = self._snapshot.query_with([], sql, [ALARMS], LIMITS, times).dicts()

@@ -20,13 +20,14 @@ import msgspec
 
 from edgewater.errors import RejectError, quote_value
 
-from .document import Dashboard, decode_dashboard
+from .document import VERSION, Dashboard, decode_dashboard
 
 __all__ = [
     "DashboardFile",
     "compute_checksum",
     "decode_file_text",
     "format_file",
+    "has_checksum",
     "make_file_stem",
     "read_dashboard_file",
 ]
@@ -63,8 +64,18 @@ def make_file_stem(name: str) -> str:
 
 
 def compute_checksum(document: str) -> str:
-    """Return the checksum of a stored document. It does not depend on the release that encoded it."""
-    return hashlib.sha256(json.dumps(_normalize(document), sort_keys=True).encode()).hexdigest()[:16]
+    """Return the checksum of a stored document."""
+    return _hash_fields(_normalize(document))
+
+
+def has_checksum(document: str, checksum: str) -> bool:
+    """Return True if `document` had this checksum in an export, which may have given it a lower version."""
+    fields = _normalize(document)
+    return any(_hash_fields(fields | {"version": version}) == checksum for version in range(1, VERSION + 1))
+
+
+def _hash_fields(fields: dict[str, Any]) -> str:
+    return hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()[:16]
 
 
 def format_file(dashboard_id: str, document: str) -> str:

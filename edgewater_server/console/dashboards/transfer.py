@@ -24,7 +24,7 @@ from lake.names.references import Kind, Reference
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .document import decode_dashboard, list_readings
-from .files import DashboardFile, compute_checksum, format_file, make_file_stem, read_dashboard_file
+from .files import DashboardFile, compute_checksum, format_file, has_checksum, make_file_stem, read_dashboard_file
 from .store import DASHBOARDS, DashboardCache, StoredDashboard, build_row, store_dashboards
 
 __all__ = ["Export", "ImportedFile", "Outcome", "describe_patterns", "export_dashboards", "import_dashboards"]
@@ -73,10 +73,8 @@ def export_dashboards(lake: Commits, folder: Path) -> Export:
         text = format_file(stored.id, stored.document)
         if previous := files_by_id.get(stored.id):
             path = previous.path
-            has_edits = compute_checksum(previous.document) not in (
-                previous.checksum,
-                compute_checksum(stored.document),
-            )
+            is_as_stored = compute_checksum(previous.document) == compute_checksum(stored.document)
+            has_edits = not (is_as_stored or has_checksum(previous.document, previous.checksum))
         else:
             path = _choose_path(folder, stored, unreadable)
             has_edits = unreadable.pop(path, None) is not None and path.read_bytes() != text.encode()
@@ -176,7 +174,7 @@ def _plan_file(
     if stored_dashboard == file.dashboard:
         return ImportedFile(file.path, stored, Outcome.UNCHANGED)
 
-    is_successor = file.checksum == compute_checksum(stored.document) or stored.changed_by == author
+    is_successor = has_checksum(stored.document, file.checksum) or stored.changed_by == author
     if not (is_successor or overwrite):
         raise RejectError(
             f"{file.locate('name')}: {name} was changed at {stored.changed_at:%Y-%m-%d %H:%M:%S}Z"

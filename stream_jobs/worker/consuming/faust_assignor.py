@@ -1,7 +1,6 @@
 """Apply the rules of `failover.py` and `group_lake.py` to the groups of workers and engines, which Faust divides.
 
-Faust's metadata is a JSON object, and its assignment a compressed one. Each gets further keys, which Faust ignores. So
-members of earlier releases can be in the same group, but nobody yields while one of them is its leader.
+Faust's metadata is a JSON object, and its assignment a compressed one. Each gets further keys, which Faust ignores.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def test_editor_offers_the_width_of_a_counters_bars(browser, stack):
     wait_for_text(browser, "#panel-form .preview", "kWh per month")
     choose(browser, "#panel-form", "Add")
     document = save(browser, stack)
-    assert (document["version"], document["panels"][-1]["every"]) == (4, "month")
+    assert document["panels"][-1]["every"] == "month"
 
 
 def test_kind_chosen_on_the_page_of_a_device_changes_its_chart(browser, stack):

@@ -18,7 +18,6 @@ from tests.e2e.console.test_console_dashboards import (
     LAPTOP,
     PHONE,
     WALL,
-    call,
     choose,
     create,
     list_texts,
@@ -212,8 +211,6 @@ def test_new_kinds_of_panels_are_built_in_the_editor_and_show_their_data(browser
     segments = browser.value("[...document.querySelectorAll('.timeline span')].map(({ title }) => title.split(':')[0])")
     assert segments == ["on", "off", "bake", "clean"]
     assert list_texts(browser, ".bars li, [data-kind=number] .figure") == ["oven61", "61 readings"]
-    (listed,) = call(stack, "dashboards")["dashboards"]
-    assert call(stack, f"dashboard?id={listed['id']}")["dashboard"]["version"] == 2
     assert browser.errors == []
 
 

@@ -202,7 +202,7 @@ def test_service_calls_for_live_readings_only_and_tells_the_other_receivers_of_a
 @pytest.mark.parametrize(
     ("response", "error"),
     [
-        ((404, {"Edgewater-Outcome": "refused"}, ""), "earlier release"),
+        ((404, {"Edgewater-Outcome": "refused"}, ""), "status 404"),
         ((503, {"Edgewater-Outcome": "refused"}, '{"error": "a is offline"}'), "a is offline"),
         (None, "connection to the gateway was lost"),
     ],

@@ -186,17 +186,3 @@ def test_request_for_some_panels_gets_only_their_groups_and_marks_a_slow_one(pag
     release.set()
     until(lambda: "lines" in get_panels("1")[1], what="the chart")
     assert page.get("/api/dashboard-data", params={**params, "panels": "x"}).status_code == 400
-
-
-@pytest.mark.parametrize(
-    ("panel", "version"),
-    [
-        ({"kind": "sql", "sql": "SELECT 1", "show": "chart"}, 1),
-        ({"kind": "sql", "sql": "SELECT 1", "show": "bars"}, 2),
-        ({"kind": "gauge", "reading": "a", "max": 5}, 2),
-        ({"kind": "state", "reading": "a"}, 2),
-    ],
-)
-def test_dashboard_is_stored_with_the_lowest_version_that_knows_its_panels(page, panel, version) -> None:
-    identifier = save(page, {"version": 3 - version, "name": "a", "panels": [panel]}).json()["id"]
-    assert page.get("/api/dashboard-export", params={"id": identifier}).json()["version"] == version

@@ -139,10 +139,10 @@ def test_foreign_device_is_neither_selected_nor_counted(page, monkeypatch):
     assert get(page, "new", "current-values").json()["more"] == 0
 
 
-def test_dashboard_that_is_not_shared_is_unknown_to_customers_and_keeps_its_old_format(page):
+def test_dashboard_that_is_not_shared_is_unknown_to_customers(page):
     private = share(page, PANELS[:1], version=5, shared=False)
     exported = get(page, "anna", "dashboard-export", id=private).json()
-    assert (exported["version"], "shared" in exported) == (1, False)
+    assert "shared" not in exported
     assert private not in get(page, "oak", "dashboards").text
     assert get(page, "oak", "dashboard-data", id=private).status_code == 404
 

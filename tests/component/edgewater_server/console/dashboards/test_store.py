@@ -1,10 +1,8 @@
-"""Dashboards in the lake: concurrent edits, maintenance, backups, object stores and earlier releases."""
+"""Dashboards in the lake: concurrent edits, maintenance, backups and object stores."""
 
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,9 +23,6 @@ from edgewater_server.console.dashboards.store import (
 )
 from lake.commits import Commits, open_commits
 from tests.support.data.backups import make_stack, run_command
-from tests.support.services.released import released_environment, released_program
-from tests.support.services.released_wheels import RELEASES
-from tests.support.wait import DEADLINE_S
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 BOILERS, PUMPS = Dashboard(1, "Boilers"), Dashboard(1, "Pumps")
@@ -106,18 +101,3 @@ def test_restored_backup_has_the_dashboards(tmp_path: Path, capsys: pytest.Captu
     with open_commits(tmp_path / "new" / "lake") as commits:
         assert read_all(commits) == {stored}
         assert replace_dashboard(commits, stored.id, 1, PUMPS, "ben", NOW).revision == 2
-
-
-@pytest.mark.parametrize("release", RELEASES)
-def test_earlier_release_maintains_checks_and_queries_a_lake_with_dashboards(tmp_path: Path, release: str) -> None:
-    with open_commits(tmp_path, create=True) as commits:
-        first, second, *others = (create_dashboard(commits, BOILERS, "anna", NOW) for _ in range(20))
-        replaced = replace_dashboard(commits, first.id, 1, PUMPS, "ben", NOW)
-        delete_dashboard(commits, second.id, 1)
-    environment = os.environ | released_environment(released_program(release))
-    for words in (["maintain", "--once"], ["doctor"], ["query", "FROM edgewater_dashboards"]):
-        command = [sys.executable, "-P", "-m", "edgewater.cli.main", "lake", *words, "--dir", str(tmp_path)]
-        subprocess.run(command, env=environment, check=True, timeout=DEADLINE_S)
-    with open_commits(tmp_path) as commits:
-        assert read_all(commits) == {replaced, *others}
-        assert len(commits.snapshot().files(store.DASHBOARDS)) == 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import shutil
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -11,7 +13,7 @@ import pytest
 
 from edgewater.errors import LimitError, RejectError
 from edgewater_server.console.dashboards import store, transfer
-from edgewater_server.console.dashboards.document import Dashboard, SqlPanel, ValuePanel, decode_dashboard
+from edgewater_server.console.dashboards.document import VERSION, Dashboard, SqlPanel, ValuePanel, decode_dashboard
 from edgewater_server.console.dashboards.files import decode_file_text, read_dashboard_file
 from edgewater_server.console.dashboards.store import (
     DashboardCache,
@@ -24,8 +26,9 @@ from tests.support.data.backups import run_command
 from tests.support.processes import ROOT
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-BOILERS = Dashboard(1, "Boilers", panels=(ValuePanel(reading="température"), SqlPanel(sql="SELECT 1\nFROM readings")))
-PUMPS = Dashboard(1, "Pumps")
+PANELS = ValuePanel(reading="température"), SqlPanel(sql="SELECT 1\nFROM readings")
+BOILERS = Dashboard(VERSION, "Boilers", panels=PANELS)
+PUMPS = Dashboard(VERSION, "Pumps")
 BOILERS_FILE, PUMPS_FILE = Path("dashboards/boilers.json"), Path("dashboards/pumps.json")
 
 Run = Callable[..., str]
@@ -95,7 +98,7 @@ def test_a_file_is_imported_repeatedly_but_an_older_copy_is_refused(ids, commits
 
 @pytest.mark.parametrize("moment", ["before the import", "after its check"])
 def test_change_in_the_console_stops_the_whole_import(ids, commits: Commits, run: Run, moment, monkeypatch) -> None:
-    pending = [lambda: replace_dashboard(commits, ids["Pumps"], 1, Dashboard(1, "Pumps", 120), "ben", NOW)]
+    pending = [lambda: replace_dashboard(commits, ids["Pumps"], 1, Dashboard(VERSION, "Pumps", 120), "ben", NOW)]
 
     def save_then_build(*arguments):
         if pending:
@@ -144,7 +147,7 @@ def test_export_keeps_file_names_and_edits(commits: Commits, run: Run) -> None:
         edited = PUMPS_FILE.read_text()
         assert "pumps.json.orig" in run("export")
         assert Path("dashboards/pumps.json.orig").read_text() == edited
-        assert read_dashboard_file(PUMPS_FILE).dashboard == Dashboard(1, "Hall 2")
+        assert read_dashboard_file(PUMPS_FILE).dashboard == Dashboard(VERSION, "Hall 2")
 
     shutil.copy(PUMPS_FILE, "dashboards/twin.json")
     with pytest.raises(RejectError, match=r"twin.json:2: this is the same dashboard as dashboards/pumps.json"):
@@ -178,3 +181,19 @@ def test_map_and_table_are_exported_and_imported_unchanged(commits: Commits, run
 
     (file,) = transfer.import_dashboards(commits, [Path("dashboards")], NOW)
     assert (read_dashboard_file(file.path).dashboard, file.outcome) == (sample, transfer.Outcome.UNCHANGED)
+
+
+def test_file_that_was_exported_with_a_lower_version_is_neither_edited_nor_stale(
+    commits: Commits, run: Run, ids: dict[str, str]
+) -> None:
+    fields = {"version": 1, "name": "Pumps", "last_s": 86_400, "device": "", "site": "", "panels": []}
+    checksum = hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()[:16]
+    exported = {"id": ids["Pumps"], "checksum": checksum, **fields}
+
+    PUMPS_FILE.write_text(json.dumps(exported | {"name": "Hall 2"}))
+    (file,) = transfer.import_dashboards(commits, [PUMPS_FILE], NOW)
+    assert file.outcome == transfer.Outcome.UPDATED
+
+    PUMPS_FILE.write_text(json.dumps(exported))
+    assert run("export") == "dashboards: 2 dashboards\n"
+    assert not PUMPS_FILE.with_suffix(".json.orig").exists()

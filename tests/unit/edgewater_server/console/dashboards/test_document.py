@@ -17,9 +17,9 @@ SAMPLE = Path(ROOT, "tests/compatibility/golden/dashboards/version-1.json")
 
 
 @pytest.mark.parametrize("version", range(1, VERSION + 1))
-def test_sample_of_each_version_is_read_and_written_unchanged(version: int) -> None:
+def test_sample_of_each_version_is_written_unchanged_but_for_its_version(version: int) -> None:
     sample = SAMPLE.with_name(f"version-{version}.json").read_bytes()
-    assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample)
+    assert json.loads(msgspec.json.encode(decode_dashboard(sample))) == json.loads(sample) | {"version": VERSION}
 
 
 @pytest.mark.parametrize(
@@ -71,15 +71,9 @@ def test_other_files_are_rejected(text: bytes) -> None:
         decode_dashboard(text)
 
 
-@pytest.mark.parametrize(
-    ("change", "version"),
-    [
-        ({"range": "today"}, 6),
-        ({"panels": [{"kind": "value", "stream": "costs", "reading": "cost"}]}, 6),
-        ({"panels": [{"kind": "total", "reading": "energy", "adds_up": False}]}, 5),
-    ],
-)
-def test_shared_dashboard_gets_version_6_only_for_its_keys(change: dict[str, object], version: int) -> None:
-    dashboard = decode_dashboard(json.dumps({"version": 1, "name": "x", "shared": True, **change}))
-    assert dashboard.version == version
-    assert b"adds_up" not in msgspec.json.encode(dashboard)
+def test_flags_that_are_false_are_not_stored() -> None:
+    panels = [{"kind": "total", "reading": "energy", "adds_up": False}]
+    dashboard = decode_dashboard(json.dumps({"version": 1, "name": "x", "shared": False, "panels": panels}))
+    stored = msgspec.json.encode(dashboard)
+    assert b"adds_up" not in stored
+    assert b"shared" not in stored
