@@ -201,14 +201,12 @@ class GroupOwnership:
             group=ALARMS_GROUP,
             topic=LOG_SHARDS,
             name=qualify_name(f"{self._rank}-{secrets.token_hex(4)}"),
-            user_data=b"",
             session_timeout_s=SESSION_TIMEOUT_S,
         )
         member = GroupMembership(
             settings,
-            _assign_roles,
+            Assignor("edgewater-links", self._encode_metadata, _assign_roles),
             changed=lambda: None,
-            preferred=Assignor("edgewater-links", self._encode_metadata, _assign_roles),
             needs_rejoin=self._watchdog.needs_rejoin,
         )
         member.start()

@@ -120,14 +120,11 @@ class MappingGroup:
             group=MAPPINGS_GROUP,
             topic=LOG_SHARDS,
             name=self.member,
-            user_data=b"",
             session_timeout_s=SESSION_TIMEOUT_S,
         )
         assignor = Assignor("edgewater-mappings", self._encode_offer, _assign_owners)
         self._lease = GroupLease(settings)
-        self._membership = GroupMembership(
-            settings, _assign_owners, self._take_assignment, preferred=assignor, needs_rejoin=self._needs_rejoin
-        )
+        self._membership = GroupMembership(settings, assignor, self._take_assignment, needs_rejoin=self._needs_rejoin)
         self._waiting_since_s = time.monotonic()
         self._membership.start()
 

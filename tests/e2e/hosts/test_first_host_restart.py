@@ -14,8 +14,6 @@ from tests.support.wait import DEADLINE_S, until
 
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(1500)]
 
-RELEASE_WITH_SENIORITY = "cf45a514"
-"""Its oldest alarm service keeps the alarms."""
 LOCAL_RECEIVER = """
 [[alarms]]
 name = "local"
@@ -81,10 +79,10 @@ def test_rows_and_alarms_come_once_and_the_alarms_return_on_default_settings(tmp
         restart_first_host(cluster)
 
 
-def test_further_host_of_an_earlier_release_stands_in_and_hands_the_alarms_back(tmp_path: Path) -> None:
-    release = released_program(RELEASE_WITH_SENIORITY)
+def test_further_host_of_0_9_stands_in_and_hands_the_alarms_back(tmp_path: Path) -> None:
+    release = released_program("fa8fc09e")
     with host_cluster(tmp_path) as cluster:
         cluster.commit_often()
         cluster.hosts["b"].environment |= released_environment(release)
-        assert "0.8." in cluster.hosts["b"].run("edgewater --version")
+        assert "0.9." in cluster.hosts["b"].run("edgewater --version")
         restart_first_host(cluster)

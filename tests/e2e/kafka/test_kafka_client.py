@@ -19,6 +19,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.kafka_client import (
+    Assignor,
     GroupMembership,
     LogChangedError,
     LogClient,
@@ -264,9 +265,10 @@ def test_group_member_leaks_no_errors_while_the_log_is_paused_and_then_rejoins(
     ensure_topics(embedded_log.bootstrap_servers, 1)
     settings = MemberSettings(
         connection=embedded_log.bootstrap_servers, client_id="still", group="still", topic=LOG_SHARDS,
-        name="one", user_data=b"", session_timeout_s=2.0,
+        name="one", session_timeout_s=2.0,
     )  # fmt: skip
-    member = GroupMembership(settings, lambda members: dict.fromkeys(members, b"all"), lambda: None)
+    assignor = Assignor("all", bytes, lambda members: dict.fromkeys(members, b"all"))
+    member = GroupMembership(settings, assignor, lambda: None)
     member.start()
     try:
         until(lambda: member.state == "joined", what="the group")
@@ -300,9 +302,10 @@ def test_group_member_completes_a_join_that_takes_longer_than_a_poll(embedded_lo
     def member(name):
         settings = MemberSettings(
             connection=embedded_log.bootstrap_servers, client_id=name, group="slow", topic=LOG_SHARDS,
-            name=name, user_data=b"", session_timeout_s=4 * PATIENCE,
+            name=name, session_timeout_s=4 * PATIENCE,
         )  # fmt: skip
-        started = GroupMembership(settings, lambda members: dict.fromkeys(members, b"%d" % len(members)), lambda: None)
+        assignor = Assignor("count", bytes, lambda members: dict.fromkeys(members, b"%d" % len(members)))
+        started = GroupMembership(settings, assignor, lambda: None)
         started.start()
         return closing(started)
 

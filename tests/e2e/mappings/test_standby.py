@@ -295,10 +295,10 @@ def test_two_owners_of_one_mqtt_session_are_reported(site: Site) -> None:
 
 
 @pytest.mark.extended
-def test_service_of_0_4_hands_over_to_a_current_standby_and_stands_by_for_it(site: Site) -> None:
+def test_service_of_0_9_hands_over_to_a_current_standby_and_stands_by_for_it(site: Site) -> None:
     old = site.start("old", NUMBERS + HOOK)
     assert old.terminate() == 0
-    run_by(old, released_program("a9dbad88")).start().ready()
+    run_by(old, released_program("fa8fc09e")).start().ready()
     wait_for_roles(old, numbers="alone", hook="alone")
     new = site.start("new", NUMBERS + HOOK)
     wait_for_roles(new, numbers="standby", hook="standby")

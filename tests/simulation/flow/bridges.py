@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import split_device_topic
-from stream_jobs.bridge.assignors import assign_shards, assign_whole_partitions
+from stream_jobs.bridge.assignors import assign_whole_partitions
 from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment
 from stream_jobs.kafka_client import GroupAssignment
@@ -35,7 +35,6 @@ class _Member:
     def __init__(self, group: Group, settings: BridgeSettings, announce: Callable[[], bytes]) -> None:
         self._group = group
         self.name = settings.name
-        self.weight = settings.weight
         self.announce = announce
         self.outdated: GroupAssignment | None = None
         self.latest: GroupAssignment | None = None
@@ -56,8 +55,6 @@ class Group:
     def __init__(self) -> None:
         self.members: dict[str, _Member] = {}
         self.generation = 0
-        self.has_old_member = False
-        """Whether a member lacks the assignor of whole partitions, as during an upgrade."""
         self._alive: dict[str, _Member] = {}
 
     def join(self, member: _Member) -> None:
@@ -70,10 +67,7 @@ class Group:
         self.generation += 1
         if not self.members:
             return
-        if self.has_old_member:
-            shares = assign_shards({name: b"%g" % member.weight for name, member in self.members.items()})
-        else:
-            shares = assign_whole_partitions({name: member.announce() for name, member in self.members.items()})
+        shares = assign_whole_partitions({name: member.announce() for name, member in self.members.items()})
         for name, share in shares.items():
             self.members[name].coming = GroupAssignment(self.generation, share)
 

@@ -273,9 +273,8 @@ def cut_bridge(world: World, lot: random.Random) -> None:
 
 
 @_event
-def divide(world: World, lot: random.Random) -> None:
-    """The bridges' group rebalances, at times because a bridge of an earlier release has joined."""
-    world.group.has_old_member = lot.random() < 0.4
+def divide(world: World, _lot: random.Random) -> None:
+    """The bridges' group rebalances."""
     world.group.divide()
 
 

@@ -10,7 +10,7 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS, LOG_TABLES
 from edgewater_server.status.kafka_report import LISTED_MAX, VOTER_LATE_S, build_cluster_report
 from edgewater_server.status.kafka_report_text import format_cluster_report
-from stream_jobs.bridge.assignors import assign_shards
+from stream_jobs.bridge.assignors import assign_whole_partitions
 from stream_jobs.kafka_client import BRIDGE_GROUP
 from stream_jobs.kafka_client.health import (
     BrokerNode,
@@ -38,7 +38,7 @@ def partition(number: int, leader: int = 1, in_sync: tuple[int, ...] = ALL, topi
 
 def bridges(*names: str) -> ConsumerGroupState:
     """Build the bridges' group with these members."""
-    assignments = assign_shards(dict.fromkeys(names, b"1")) if names else {}
+    assignments = assign_whole_partitions(dict.fromkeys(names, b"{}")) if names else {}
     members = tuple(GroupMember(name, "10.0.0.1", ((LOG_SHARDS, 0),), assignments[name]) for name in names)
     return ConsumerGroupState(BRIDGE_GROUP, "Stable" if names else "Empty", members)
 

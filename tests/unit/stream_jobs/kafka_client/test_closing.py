@@ -11,7 +11,7 @@ import pytest
 from kafka.net.selector import NetworkSelector
 
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS
-from stream_jobs.kafka_client import GroupMembership, LogClient, LogProducer, MemberSettings, ensure_topics
+from stream_jobs.kafka_client import Assignor, GroupMembership, LogClient, LogProducer, MemberSettings, ensure_topics
 from stream_jobs.kafka_client.health import ClusterClient
 from stream_jobs.kafka_client.topic_reader import TopicReader
 from tests.support.services.log_thread import LogThread, log_thread
@@ -46,11 +46,12 @@ def looking(servers: str) -> ClusterClient:
 def joined(servers: str) -> GroupMembership:
     """Return a group member that has received its assignment."""
     settings = MemberSettings(
-        connection=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", user_data=b"",
-        session_timeout_s=10,
-    )  # fmt: skip
+        connection=servers, client_id="m", group="g", topic=LOG_SHARDS, name="one", session_timeout_s=10
+    )
     there = threading.Event()
-    member = GroupMembership(settings, lambda members: dict.fromkeys(members, b"all"), there.set)
+    member = GroupMembership(
+        settings, Assignor("all", bytes, lambda members: dict.fromkeys(members, b"all")), there.set
+    )
     member.start()
     assert there.wait(DEADLINE_S)
     return member

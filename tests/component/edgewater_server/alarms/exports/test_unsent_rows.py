@@ -62,7 +62,7 @@ def test_start_after_compaction_reads_only_the_times_of_new_rows_in_both_tables(
 
     def count_and_query(self, snapshot, region, sent_region, limit):
         rows = snapshot.query(self._build_rows_query(snapshot.columns("made"), region))
-        outcomes = snapshot.query(self._build_finished_query(snapshot, sent_region))
+        outcomes = snapshot.query(self._build_finished_query(sent_region))
         counts.append((rows.arrow().num_rows, outcomes.arrow().num_rows))
         return query(self, snapshot, region, sent_region, limit)
 

@@ -26,10 +26,10 @@ def assign_as_release_0_8(members):
 
 
 class Member:
-    def __init__(self, group, settings, _assign, *, preferred, **_):
+    def __init__(self, group, settings, assignor, **_):
         self.group = group
         self.name = settings.name
-        self.assignor = preferred
+        self.assignor = assignor
         self.latest = self.failure = None
 
     def start(self):

@@ -21,11 +21,11 @@ def test_member_rejoins_for_a_new_source_but_not_because_a_leader_of_0_4_drops_i
     group = group_module.MappingGroup(MappingSettings(), LinkWatchdog(dict))
     group.offer = Offer("new", (Claim("plant", source_ids=("north",)),))
     group.tick(is_log_ready=True)
-    (_, assign, take_assignment), options = membership.call_args
+    (_, assignor, take_assignment), options = membership.call_args
 
-    offer = json.loads(options["preferred"].get_user_data())
+    offer = json.loads(assignor.get_user_data())
     del offer["claims"][0]["source_ids"]
-    assignments = assign({group.member: json.dumps(offer).encode(), "old": b'{"service": "old"}'})
+    assignments = assignor.assign({group.member: json.dumps(offer).encode(), "old": b'{"service": "old"}'})
     membership.return_value.configure_mock(failure=None, latest=(1, assignments[group.member]))
     take_assignment()
     assert not options["needs_rejoin"]()
