@@ -18,6 +18,7 @@ from stream_jobs.mappings.message_handler import MappingMessageHandler
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status import records
 from tests.component.edgewater_server.alarms.test_control_reports import PLUG, Site
+from tests.support.cases import extended_except
 from tests.support.data.mapped_rows import make_decoder
 
 TASMOTA = 'preset = "tasmota"\ntopic = ["tele/#", "stat/#"]'
@@ -235,7 +236,7 @@ def test_report_right_after_the_retained_ones_is_live_if_the_device_has_returned
 
 
 @pytest.mark.parametrize("commits", [True, False])
-@pytest.mark.parametrize("behind_s", [20, 90, 3600])
+@pytest.mark.parametrize("behind_s", extended_except([20, 90, 3600], 20, 3600))
 def test_clock_that_is_behind_is_named_until_a_second_report_shows_the_same_lag(tmp_path, behind_s, commits):
     site = MappedSite(tmp_path, commits=commits)
     site.publish_dated(101, "ON", behind_s)

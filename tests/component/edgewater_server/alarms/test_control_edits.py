@@ -91,7 +91,9 @@ def well(tmp_path):
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
-@pytest.mark.parametrize("shape", [{}, {"own_addresses": True}, {"device": "w*"}], ids=str)
+@pytest.mark.parametrize(
+    "shape", [{}, pytest.param({"own_addresses": True}, marks=pytest.mark.extended), {"device": "w*"}], ids=str
+)
 def test_renames_and_swaps_keep_each_relays_state_and_send_nothing(well, shape, is_restarted):
     well.is_restarted = is_restarted
     well.start_with_first_off(a=1, b=2, **shape)
