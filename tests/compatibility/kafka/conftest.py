@@ -36,7 +36,7 @@ def any_log(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     """
     directory = tmp_path_factory.mktemp(f"conformance-{request.param}")
     if request.param == "embedded":
-        with EmbeddedLog(directory / "log", directory / "run", "--upkeep-interval-ms", "200") as embedded:
+        with EmbeddedLog(directory / "log", directory / "run", "--maintenance-interval-ms", "200") as embedded:
             yield Log("embedded", embedded.bootstrap_servers)
     else:
         requires("kafka")
