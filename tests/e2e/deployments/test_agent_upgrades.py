@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -26,9 +27,9 @@ NOBODY = 65534
 
 
 class InstalledDevice:
-    """The device `pump-7`, with a per-user installation of version 1.0. It is not root's, which could not upgrade."""
+    """The device `pump-7`, with a per-user installation from `bundle`. It is not root's, which could not upgrade."""
 
-    def __init__(self, fleet: Fleet, home: Path) -> None:
+    def __init__(self, fleet: Fleet, home: Path, bundle: Path) -> None:
         self.fleet = fleet
         self.home = home
         self.ledger = home / "ledger"
@@ -37,7 +38,7 @@ class InstalledDevice:
         self.layout = user_layout(self._environment, 0)
         os.chown(home, self._user or -1, -1)
         (home / "counter.py").write_text(fragile_counter(self.ledger))
-        self._bundle = bundle_of("1.0", home)
+        self._bundle = bundle
         token = fleet.run("enroll", "pump-7", "--ca", fleet.ca_dir).splitlines()[0]
         broker = ("--device", "pump-7", "--mqtt", f"mqtts://127.0.0.1:{fleet.mqtt_port}", "--token", token)
         self.install("counter.py", *broker, "--accept-deployments", "--accept-upgrades")
@@ -98,15 +99,22 @@ class InstalledDevice:
         self.fleet.wait(lambda: self.fleet.query(sql) == expected, "each row once")
 
 
-@pytest.fixture
-def device(tmp_path: Path) -> Iterator[InstalledDevice]:
+@contextmanager
+def running_device(tmp_path: Path, write_bundle: Callable[[Path], Path]) -> Iterator[InstalledDevice]:
+    """Run a server, and a device with the bundle that `write_bundle` puts into the given folder."""
     # Other users cannot enter `tmp_path`.
     with fleet_under_up(tmp_path) as fleet, tempfile.TemporaryDirectory(prefix="edgewater-home-") as home:
-        device = InstalledDevice(fleet, Path(home))
+        device = InstalledDevice(fleet, Path(home), write_bundle(Path(home)))
         with device.service:
             device.service.start()
             device.wait(lambda: fleet.controller.get_device("pump-7").online, "the first report")
             yield device
+
+
+@pytest.fixture
+def device(tmp_path: Path) -> Iterator[InstalledDevice]:
+    with running_device(tmp_path, lambda home: bundle_of("1.0", home)) as device:
+        yield device
 
 
 def test_good_bundle_stays_and_one_that_crashes_comes_back_with_each_row_once(device: InstalledDevice) -> None:
