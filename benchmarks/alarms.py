@@ -51,7 +51,7 @@ from benchmarks.support.measure import Meter, median, percentile, row
 from edgewater.status.status_file import read_status
 from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import ALARMS
+from edgewater_server.alarms.tracking.table import ALARMS
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry

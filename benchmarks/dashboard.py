@@ -52,7 +52,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.support.measure import median, row
 from benchmarks.support.reference_lake import DEVICES, NAMES, ReferenceLake
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards.document import LINES_MAX
 from lake.commits import open_commits
 from lake.devices.registry import update_registry

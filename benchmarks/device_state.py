@@ -40,8 +40,8 @@ from edgewater.protocol.wire import encode_batch, parse_message_header
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.ca.authority import ANY_DEVICE, CertificateAuthority
 from edgewater_server.ca.x509 import generate_key
 from edgewater_server.console.devices.device_list import DeviceListCache

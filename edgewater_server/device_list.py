@@ -18,7 +18,7 @@ from .status.reader import get_lake_location, observe_stack
 from .status.report_types import DeviceStats
 
 if TYPE_CHECKING:
-    from edgewater_server.alarms.table import OpenAlarms
+    from edgewater_server.alarms.tracking.table import OpenAlarms
 
 __all__ = ["ListedDevice", "device_list"]
 
@@ -55,7 +55,7 @@ def device_list(
 
     Raise StopError if `directory` holds no stack.
     """
-    from edgewater_server.alarms.table import list_open_alarms_by_device
+    from edgewater_server.alarms.tracking.table import list_open_alarms_by_device
     from lake.commits import open_commits
     from lake.devices.last_seen import SeenDevice, list_seen_devices
     from lake.devices.registry import ALL_DEVICES, make_metadata_lookup, read_registered_names, read_registry

@@ -1,20 +1,20 @@
 """Evaluate alarm rules, and notify their receivers.
 
-`process.py` is the main loop of `edgewater alarms run`, and `service.py` makes one pass through these:
+`process.py` is the main loop of `edgewater alarms run`, and `service.py` makes one pass. They use the following, each
+of which imports only from those below it:
 
-    definition/                       parses the rules and receivers
-    status_poller.py                  reads the stack's status, and finds how far the workers have written
     evaluators.py                     runs the evaluator of each kind of rule
-    thresholds/, silence/, queries/   are those evaluators, with `problem_rules.py`; see `occurrence.py` for the result
-    tracker.py                        numbers the alarms, and turns their changes into events
-    routing.py, redaction.py          choose the receivers of an alarm, and hide other customers from them
-    held_ends.py                      delays the end of a shared silence for those whose devices are not back yet
-    table.py                          the table in which users acknowledge, mute and close alarms
-    exporters.py                      queues the rows and states of `exports/`
+    status_poller.py                  reads the stack's status, and finds how far the workers have written
+    standby/                          chooses the one service of a lake that evaluates and sends
+    rule_checks/                      works out what each rule watches, and backtests it (`edgewater alarms test`)
+    self_monitoring/                  raises the alarms about Edgewater itself
+    controls/, calls/                 set a device's actuators, and call its functions
     saved_state.py                    commits alarms, notifications and the evaluators' state in one transaction
+    exports/                          queues rows of the lake for other systems
     delivery/                         stores notifications, and decides when to send and retry
-    receivers/, calls/                send them, or call a function on a device
-
-`coverage.py` works out which devices each rule watches, and `backtest.py` is `edgewater alarms test`.
-`standby/` chooses the service that does all this, and finds the rules that a further host must leave alone.
+    receivers/                        sends a notification to one destination
+    tracking/                         numbers the alarms, chooses their receivers, and has the table of alarms
+    queries/, silence/, thresholds/   evaluate the rules
+    evaluation/                       what those evaluators share; see `occurrence.py` for their result
+    definition/                       parses the rules and receivers
 """

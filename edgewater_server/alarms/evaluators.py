@@ -27,13 +27,13 @@ from lake.devices.registry import ALL_DEVICES, RegistryEntry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateEntries
 
-from .built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEvaluator
-from .held_ends import HeldEndReleaser
-from .lateness import update_send_intervals
-from .problem_rules import ProblemEvaluator
+from .delivery.held_ends import HeldEndReleaser
+from .evaluation.lateness import update_send_intervals
+from .evaluation.timeline import Timeline
 from .saved_state import StatefulPart
-from .timeline import Timeline
-from .tracker import AlarmTracker
+from .self_monitoring.built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEvaluator
+from .self_monitoring.problem_rules import ProblemEvaluator
+from .tracking.tracker import AlarmTracker
 
 __all__ = ["RuleEvaluators"]
 

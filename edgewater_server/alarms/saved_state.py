@@ -1,4 +1,7 @@
-"""Decide when the alarm service commits, and store its rows and its state in one transaction."""
+"""Decide when the alarm service commits, and store its rows and its state in one transaction.
+
+A restore leaves a mark in the lake, by which the service recognizes the state of a backup.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,15 @@ from edgewater.system.clock import Clock
 from edgewater_server.alarms.exports.result_export import ROWS_MAX
 from edgewater_server.alarms.thresholds.position_removal import plan_position_removal
 from lake.commits import Commits
+from lake.snapshots.progress import ProgressStore
 from lake.stores.object_store_url import is_url
+from lake.tables.own_tables import RESTORED_POSITION
 from lake.tables.schema import ALARMS_JOB
 from stream_jobs.jobs.state_store import StateEntries, StateStore
 
-from .controls.tables import read_restore_mark
-from .table import get_change_time
+from .tracking.table import get_change_time
 
-__all__ = ["SavedState", "StatefulPart"]
+__all__ = ["SavedState", "StatefulPart", "mark_restored", "read_restore_mark"]
 
 _EXPORT_SAVE_INTERVAL_S = 60.0
 _REFUSAL_SAVE_INTERVAL_S = 5.0
@@ -115,3 +119,14 @@ class SavedState:
         self._has_committed = True
         self.follows_crash = False
         self._committed_transaction = self.store.transaction
+
+
+def mark_restored(lake: Commits) -> None:
+    """Record that the lake is a restored copy, whose requests and people's values are out of date."""
+    lake.write({}, [ProgressStore(lake.storage, lake.list_positions()).update_state(*RESTORED_POSITION, b"")])
+
+
+def read_restore_mark(lake: Commits) -> int:
+    """Return a number that grows with each restore of the lake, or 0. The service stores the one that it has seen."""
+    position = lake.list_positions().get(RESTORED_POSITION)
+    return 0 if position is None else position.transaction

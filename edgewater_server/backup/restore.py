@@ -24,7 +24,7 @@ from edgewater.system.files.durable_copies import PIECE_BYTES, compute_checksum,
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.files.git_ignore import IGNORE_FILE
 from edgewater.system.shared_files.restored_sessions import write_restored_epochs
-from edgewater_server.alarms.controls.tables import mark_restored as mark_lake_restored
+from edgewater_server.alarms.saved_state import mark_restored as mark_lake_restored
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack_files.data_directory import RESTORING, DirectoryLock

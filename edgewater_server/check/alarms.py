@@ -12,16 +12,16 @@ from edgewater.settings.error_collection import collect_errors
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.text.durations import collect_duration_warnings
-from edgewater_server.alarms.audiences import check_audiences
 from edgewater_server.alarms.controls.renames import get_actuator, identify_actuator
 from edgewater_server.alarms.controls.tables import Source, State, TargetRecord, format_value, load_controls
-from edgewater_server.alarms.coverage import measure_coverage
+from edgewater_server.alarms.definition.audiences import check_audiences
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.control_warnings import check_controls
-from edgewater_server.alarms.definition.rule_names import format_rule_setting, list_rule_references
-from edgewater_server.alarms.mapped_words import check_mapped_words
 from edgewater_server.alarms.receivers.chat import count_targets, load_services
-from edgewater_server.alarms.rule_watch import read_presence
+from edgewater_server.alarms.rule_checks.coverage import measure_coverage
+from edgewater_server.alarms.rule_checks.mapped_words import check_mapped_words
+from edgewater_server.alarms.rule_checks.rule_names import format_rule_setting, list_rule_references
+from edgewater_server.alarms.rule_checks.rule_watch import read_presence
 from lake.commits import open_commits
 from lake.names.checker import check_names
 from lake.names.references import Kind, list_queryable_tables

@@ -7,7 +7,7 @@ from itertools import combinations
 from pathlib import Path
 
 from edgewater.settings.toml_file import TomlFile
-from edgewater_server.alarms.calls.receiver import CallReceiver
+from edgewater_server.alarms.definition.call_receiver import CallReceiver
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import FIELD
 

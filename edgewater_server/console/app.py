@@ -288,7 +288,7 @@ class ConsoleApp:
         return _encode_response(fetch_tracebacks(self._poller.directory, request.query_params.get("id", "")))
 
     def _get_alarms(self, request: Request) -> Response:
-        from edgewater_server.alarms.table import LISTED_MAX, list_alarms
+        from edgewater_server.alarms.tracking.table import LISTED_MAX, list_alarms
 
         from .access.alarms import list_visible_alarms
 

@@ -9,7 +9,7 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater_server.alarms.table import acknowledge_alarm, close_alarm, mute_alarm
+from edgewater_server.alarms.tracking.table import acknowledge_alarm, close_alarm, mute_alarm
 from edgewater_server.status.expectations import change_registry
 from edgewater_server.status.reader import open_stack_lake
 from lake.names.registry_patterns import describe_pattern_keys

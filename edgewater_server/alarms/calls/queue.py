@@ -27,8 +27,8 @@ from edgewater.status.notices import Notice
 from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.table import CALLS
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .attempt import TIME_LEFT_S_MIN, CallAttempt, RunCheck, start_call_thread, start_check_thread

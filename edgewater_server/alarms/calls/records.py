@@ -11,13 +11,13 @@ import msgspec
 
 from edgewater.protocol.names import get_gateway, label_device
 from edgewater.status.notices import Notice
+from edgewater_server.alarms.definition.call_receiver import ARGUMENT_FIELDS, CallReceiver
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
 from edgewater_server.alarms.receivers.payloads import fill_json_template
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from edgewater_server.gateway.call_rules import CallRule
 
-from .receiver import ARGUMENT_FIELDS, CallReceiver
 from .table import CallRecord
 
 __all__ = [

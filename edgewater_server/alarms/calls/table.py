@@ -9,7 +9,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater_server.alarms.table import CALLS
+from edgewater_server.alarms.tracking.table import CALLS
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.alarm_tables import ALARM_TABLES
 from lake.tables.schema import arrow_schema

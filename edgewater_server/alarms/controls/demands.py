@@ -24,11 +24,11 @@ from edgewater_server.alarms.definition.config_types import (
     is_unavailable,
     sanitize_field,
 )
-from edgewater_server.alarms.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence.last_values import list_tables
 from edgewater_server.alarms.thresholds.values import ValueSource, read_latest_arrivals
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.tracker import AlarmTracker
+from edgewater_server.alarms.tracking.tracker import AlarmTracker
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .wanted import Demand, Demands, TargetKey

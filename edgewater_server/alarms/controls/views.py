@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.protocol.names import label_device
-from edgewater_server.alarms.receivers.payloads import format_topic
+from edgewater_server.alarms.definition.message_fields import format_topic
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .tables import Declaration, Source, State, TargetRecord, Value, format_value, load_controls

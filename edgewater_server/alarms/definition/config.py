@@ -25,12 +25,12 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.zone_rules import load_zone
 from edgewater.text.name_patterns import is_pattern, make_matcher
-from edgewater_server.alarms.calls.receiver import check_repeat_is_safe
 from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
 from lake.devices.selector import Selector, read_selector
 from lake.snapshots.saved_queries import parse_query
 
+from .call_receiver import check_repeat_is_safe
 from .conditions import parse_condition
 from .config_types import AlarmRule, Receiver, ResultExport
 from .control_config import ControlParser

@@ -220,7 +220,7 @@ class Receiver:
     """A `[to.NAME]` section: a destination for notifications.
 
     `places` holds addresses, URLs, topics or paths, depending on `kind`. `per_hour` is the rate limit, and 0 means no
-    limit. Instances are stored as JSON (see `../delivery/destinations.py`), so a new field needs a default.
+    limit. Instances are stored as JSON (see `../receivers/destinations.py`), so a new field needs a default.
     """
 
     name: str
@@ -237,9 +237,9 @@ class Receiver:
     quiet: WeeklySchedule | None = None
     keep_s: float = 86_400.0
     built_in: bool = True
-    """Whether it gets alarms about Edgewater itself (see `../audiences.py`)."""
+    """Whether it gets alarms about Edgewater itself (see `audiences.py`)."""
     selector: Selector | None = None
-    """If set, it gets only the alarms of these devices (see `../routing.py`)."""
+    """If set, it gets only the alarms of these devices (see `../tracking/routing.py`)."""
     headers: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     password: str = ""

@@ -16,10 +16,10 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.name_patterns import is_pattern
 from edgewater.tls.identity import read_certificate_info
-from edgewater_server.alarms.calls.receiver import parse_function
 from edgewater_server.mqtt_broker.command_topics import parse_control_device, parse_control_topic
 from lake.devices.selector import Selector, read_selector
 
+from .call_receiver import parse_function
 from .config_types import FIELD, ControlValue, parse_seconds
 from .controls import VALUE_FIELD, Control
 from .keys import BROKER_KEYS, CONTROL_KEYS

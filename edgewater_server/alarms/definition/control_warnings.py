@@ -7,13 +7,13 @@ from pathlib import Path
 
 from edgewater.settings.toml_file import TomlFile
 from edgewater.text.name_patterns import make_matcher
-from edgewater_server.alarms.audiences import choose_for_control
-from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.gateway.call_rules import find_call_rule
 
+from .audiences import choose_for_control
 from .config import AlarmConfig
 from .config_types import AlarmRule, RuleKind
 from .controls import Control
+from .message_fields import format_topic
 
 __all__ = ["check_controls"]
 

@@ -11,10 +11,10 @@ from typing import Any
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.name_patterns import is_pattern, make_matcher
-from edgewater_server.alarms.receivers.payloads import format_topic
 from edgewater_server.gateway.call_rules import LOCAL
 
 from .config_types import AlarmRule, ControlValue, Receiver
+from .message_fields import format_topic
 
 __all__ = ["OFF", "ON", "VALUE_FIELD", "Control", "ControlValue", "describe_actions", "format_value"]
 

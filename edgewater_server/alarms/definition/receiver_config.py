@@ -18,14 +18,14 @@ from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.secret_references import SECRET_PREFIXES
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
-from edgewater_server.alarms.calls.receiver import CallReceiver, parse_call_receiver
-from edgewater_server.alarms.delivery.notification import FIELDS
-from edgewater_server.alarms.receivers.addresses import parse_mail_server, parse_web_address
 from lake.devices.selector import SELECTOR_KEYS, Selector, read_selector
 from stream_jobs.jobs.loader import load_module
 
+from .addresses import parse_mail_server, parse_web_address
+from .call_receiver import CallReceiver, parse_call_receiver
 from .config_types import FIELD, Receiver, ReceiverKind, parse_seconds
 from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OPTIONS, RESULT_KEYS
+from .message_fields import FIELDS
 from .schedules import WeeklySchedule
 
 __all__ = ["ReceiverParser", "list_kinds"]

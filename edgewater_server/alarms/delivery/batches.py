@@ -13,9 +13,9 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.occurrence import AlarmKey
+from edgewater_server.alarms.receivers.notification import Notification
 
-from .notification import Notification
 from .retries import Retry
 
 __all__ = ["BATCH_MESSAGES_MAX", "KEY_MESSAGES_MAX", "choose_for_person", "choose_for_program"]

@@ -9,11 +9,11 @@ from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import list_examples
 from edgewater.status.notices import Notice
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
-from edgewater_server.alarms.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.occurrence import AlarmKey
+from edgewater_server.alarms.receivers.notification import Notification
 
 from .batches import KEY_MESSAGES_MAX
 from .budgets import HOUR_S
-from .notification import Notification
 
 __all__ = ["describe_flapping", "find_backlogged_keys"]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import cached_property
 
 from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.receivers.notification import Notification
 from edgewater_server.alarms.receivers.payloads import locate_topic
-from edgewater_server.alarms.tracker import AlarmTracker
+from edgewater_server.alarms.tracking.tracker import AlarmTracker
 
-from .notification import Notification
 from .outbox import NotificationOutbox
 
 __all__ = ["LitLamps"]

@@ -22,17 +22,17 @@ import msgspec
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import DeviceDetails, Receiver, RuleKind
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.receivers.destinations import Destination, DestinationBook
+from edgewater_server.alarms.receivers.notification import COUNTED, SENT, Notification
 from edgewater_server.alarms.receivers.payloads import locate_topic
-from edgewater_server.alarms.redaction import SOMEBODY
-from edgewater_server.alarms.table import MESSAGES, MOVED
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.redaction import SOMEBODY
+from edgewater_server.alarms.tracking.table import MESSAGES, MOVED
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.alarm_tables import ALARM_TABLES
 from lake.tables.schema import arrow_schema
 
-from .destinations import Destination, DestinationBook
-from .notification import COUNTED, SENT, Notification
 from .stored_messages import decode_message, get_destination, get_position, query_last_ends, query_relevant_messages
 from .wording import build_fields, qualify_end, redact_record, summarize_record
 
@@ -60,7 +60,7 @@ class _AlarmRoutes:
     made_at: datetime
     routes: defaultdict[Destination, _Route] = field(default_factory=lambda: defaultdict(_Route))
     summaries: dict[str, str] = field(default_factory=dict)
-    """The first text of each receiver whose messages name no device and no site (see `../routing.py`)."""
+    """The first text of each receiver whose messages name no device and no site (see `../tracking/routing.py`)."""
     silent_devices: dict[str, dict[str, str]] = field(default_factory=dict)
     """The `silent_devices` of each receiver's first message."""
     is_open: bool = False

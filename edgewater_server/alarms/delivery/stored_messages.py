@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from edgewater_server.alarms.table import ALARMS, MESSAGES
+from edgewater_server.alarms.definition.message_fields import FIELDS
+from edgewater_server.alarms.receivers.destinations import Destination
+from edgewater_server.alarms.receivers.notification import SENT, Notification
+from edgewater_server.alarms.tracking.table import ALARMS, MESSAGES
 from lake.snapshots.internal_snapshot import InternalSnapshot
-
-from .destinations import Destination
-from .notification import FIELDS, SENT, Notification
 
 __all__ = ["decode_message", "get_destination", "get_position", "query_last_ends", "query_relevant_messages"]
 

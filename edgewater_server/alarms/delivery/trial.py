@@ -6,11 +6,11 @@ import secrets
 from datetime import UTC, datetime
 
 from edgewater_server.alarms.definition.config_types import Receiver
+from edgewater_server.alarms.definition.message_fields import FIELDS
 from edgewater_server.alarms.receivers import deliver
+from edgewater_server.alarms.receivers.destinations import Destination, split_receiver
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
-
-from .destinations import Destination, split_receiver
-from .notification import FIELDS, SENT, Notification
+from edgewater_server.alarms.receivers.notification import SENT, Notification
 
 __all__ = ["send_trial"]
 

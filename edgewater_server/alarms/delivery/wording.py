@@ -7,9 +7,9 @@ from collections.abc import Mapping
 import msgspec
 
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.redaction import redact_alarm
 from edgewater_server.alarms.silence.silent_buses import is_group_alarm
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.redaction import redact_alarm
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.devices.reading_settings import get_reading_setting
 
 __all__ = ["build_fields", "qualify_end", "redact_record", "summarize_record"]

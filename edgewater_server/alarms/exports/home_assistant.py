@@ -19,9 +19,9 @@ from typing import Any, NamedTuple
 from edgewater.system.clock import Clock
 from edgewater_server.alarms.definition.config import HOME_ASSISTANT
 from edgewater_server.alarms.definition.config_types import DeviceDetails
-from edgewater_server.alarms.delivery.notification import Notification
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
-from edgewater_server.alarms.incremental_reader import IncrementalReader
+from edgewater_server.alarms.evaluation.incremental_reader import IncrementalReader
+from edgewater_server.alarms.receivers.notification import Notification
 from edgewater_server.status.device_stats import PresenceList
 from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import CounterRestarts, get_counter_restarts

@@ -15,7 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import ResultExport
-from edgewater_server.alarms.delivery.destinations import Destination
+from edgewater_server.alarms.receivers.destinations import Destination
 from lake.derived.slicing import find_uncommitted_region
 from lake.query.engine import QueryLimits, run_query
 from lake.query.syntax.determinism import is_deterministic

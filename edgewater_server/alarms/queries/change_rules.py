@@ -25,13 +25,18 @@ from edgewater.protocol.streams import READINGS
 from edgewater.status.notices import Notice
 from edgewater.text.units import format_duration
 from edgewater_server.alarms.definition.config_types import AlarmRule, Change, DeviceDetails
-from edgewater_server.alarms.incremental_reader import IncrementalReader, stream_query_batches
-from edgewater_server.alarms.lateness import SendIntervals, add_margin_s, find_table_delay_s, get_send_interval_s
-from edgewater_server.alarms.occurrence import Occurrence
-from edgewater_server.alarms.periods import Period, quote_time, round_up_s, to_datetime
+from edgewater_server.alarms.evaluation.incremental_reader import IncrementalReader, stream_query_batches
+from edgewater_server.alarms.evaluation.lateness import (
+    SendIntervals,
+    add_margin_s,
+    find_table_delay_s,
+    get_send_interval_s,
+)
+from edgewater_server.alarms.evaluation.occurrence import Occurrence
+from edgewater_server.alarms.evaluation.periods import Period, quote_time, round_up_s, to_datetime
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.evaluation.value_sources import get_arrival_column, is_sequenced, is_stream, select_values
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.value_sources import get_arrival_column, is_sequenced, is_stream, select_values
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 

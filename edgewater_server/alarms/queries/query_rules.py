@@ -27,9 +27,9 @@ from edgewater.status.notices import Notice
 from edgewater.system.clock import Clock
 from edgewater.system.pacing import compute_period_s
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
-from edgewater_server.alarms.lateness import SendIntervals
-from edgewater_server.alarms.occurrence import OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
-from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.evaluation.lateness import SendIntervals
+from edgewater_server.alarms.evaluation.occurrence import OUTSIDE_HOURS, RULE_CHANGED, AlarmKey, Occurrence
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from lake.names.references import is_missing_name_error
 from lake.query.errors import QueryValueError, choose_query_remedy, summarize_error
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -19,8 +19,8 @@ from datetime import datetime
 from edgewater.system.clock import Clock
 from edgewater.system.processes.background_threads import start_thread_without_signals
 from edgewater_server.alarms.definition.config_types import AlarmRule
-from edgewater_server.alarms.occurrence import Occurrence
-from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.evaluation.occurrence import Occurrence
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from lake.commits import Commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 

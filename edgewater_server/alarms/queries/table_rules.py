@@ -19,10 +19,15 @@ from typing import Any
 
 from edgewater.protocol.streams import IMPORTED
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails
-from edgewater_server.alarms.incremental_reader import iter_row_dicts
-from edgewater_server.alarms.lateness import SendIntervals, add_margin_s, find_table_delay_s, get_send_interval_s
-from edgewater_server.alarms.occurrence import Occurrence
-from edgewater_server.alarms.periods import Period, quote_time, round_up_s, to_datetime
+from edgewater_server.alarms.evaluation.incremental_reader import iter_row_dicts
+from edgewater_server.alarms.evaluation.lateness import (
+    SendIntervals,
+    add_margin_s,
+    find_table_delay_s,
+    get_send_interval_s,
+)
+from edgewater_server.alarms.evaluation.occurrence import Occurrence
+from edgewater_server.alarms.evaluation.periods import Period, quote_time, round_up_s, to_datetime
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
 from lake.views.future_rows import AHEAD_US, SEEN_AT_SQL

@@ -1,5 +1,7 @@
 """Deliver messages to one destination. Each protocol has a module, which is imported when it is first used.
 
+notification.py     a message, and the outcome of its delivery
+destinations.py     the addresses of each receiver
 mail.py, chat.py    combine the messages into one text for people
 smtp_client.py      connects to a mail server and logs in
 apprise_log.py      finds out why a chat service has failed
@@ -8,7 +10,6 @@ mqtt.py, kafka.py   publish each message
 file.py             appends each message as a line
 python.py           calls a user's function with the list of messages
 payloads.py         builds the JSON, texts and topics
-addresses.py        parses the URLs of web and mail servers
 tls.py              builds the TLS context
 failures.py         describes errors without their secrets
 
@@ -24,7 +25,8 @@ import importlib
 from collections.abc import Callable, Iterator, Sequence
 
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.notification import Notification, Outcome
+
+from .notification import Notification, Outcome
 
 __all__ = ["Transport", "deliver"]
 

@@ -14,7 +14,6 @@ from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.notification import COUNTED, SENT, Notification, Outcome
 
 from .apprise_log import LoggedFailures, capture_failures
 from .failures import (
@@ -25,6 +24,7 @@ from .failures import (
     is_answer_late,
     is_connect_failure,
 )
+from .notification import COUNTED, SENT, Notification, Outcome
 
 if TYPE_CHECKING:
     from apprise import Apprise

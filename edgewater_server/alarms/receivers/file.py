@@ -13,8 +13,8 @@ from pathlib import Path
 
 from edgewater.system.files.durable_files import sync_entry
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
+from .notification import SENT, Notification, Outcome
 from .payloads import build_payload
 
 __all__ = ["send"]

@@ -16,8 +16,8 @@ from edgewater.errors import StopError
 from edgewater.protocol.names import label_device
 from edgewater.system.zone_rules import load_zone
 from edgewater_server.alarms.definition.config_types import Receiver, sanitize_field
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
+from .notification import SENT, Notification, Outcome
 from .smtp_client import connect, format_response
 
 __all__ = ["send"]

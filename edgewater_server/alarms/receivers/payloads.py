@@ -3,23 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
 from typing import Any
 
 from edgewater_server.alarms.definition.config_types import Receiver, fill_template
-from edgewater_server.alarms.delivery.notification import Notification
+from edgewater_server.alarms.definition.message_fields import format_topic
 
-__all__ = [
-    "build_document",
-    "build_payload",
-    "fill_json_template",
-    "format_topic",
-    "get_template_fields",
-    "locate_topic",
-]
+from .notification import Notification
 
-_UNSAFE_IN_TOPIC = re.compile(r"[/+#\x00-\x1f]")
+__all__ = ["build_document", "build_payload", "fill_json_template", "get_template_fields", "locate_topic"]
 
 
 def get_template_fields(message: Notification) -> dict[str, str]:
@@ -51,11 +43,6 @@ def build_payload(receiver: Receiver, message: Notification) -> bytes:
     if receiver.text or receiver.over:
         return (receiver.text if message.fields["event"] in ("raised", "try") else receiver.over).encode()
     return json.dumps(build_document(receiver, message), default=str, ensure_ascii=False).encode()
-
-
-def format_topic(pattern: str, fields: Mapping[str, str]) -> str:
-    """Fill the fields into a topic pattern, replacing their separators, wildcards and control characters."""
-    return fill_template(pattern, fields, lambda text: _UNSAFE_IN_TOPIC.sub("-", text))
 
 
 def locate_topic(receiver: Receiver, fields: Mapping[str, str]) -> tuple[str, str]:

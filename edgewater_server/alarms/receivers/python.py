@@ -7,9 +7,9 @@ from pathlib import Path
 
 from edgewater.errors import StopError, redact_url
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 from stream_jobs.jobs.loader import load_module
 
+from .notification import SENT, Notification, Outcome
 from .payloads import build_document
 
 __all__ = ["send"]

@@ -13,9 +13,9 @@ from typing import Any
 from edgewater.errors import StopError
 from edgewater.settings.secret_references import resolve_secret
 from edgewater.system.network.listen_addresses import is_loopback
+from edgewater_server.alarms.definition.addresses import MailServer, parse_mail_server
 from edgewater_server.alarms.definition.config_types import Receiver, sanitize_field
 
-from .addresses import MailServer, parse_mail_server
 from .failures import TIMEOUT_S, UnconfirmedError
 from .tls import make_tls_context
 

@@ -20,10 +20,9 @@ from importlib.metadata import version
 from edgewater.errors import SettingsError, StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.secret_references import resolve_secret
+from edgewater_server.alarms.definition.addresses import WebAddress, parse_web_address
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
 
-from .addresses import WebAddress, parse_web_address
 from .failures import (
     HTTP_ANSWER_TIMEOUT_S,
     TIMEOUT_S,
@@ -32,6 +31,7 @@ from .failures import (
     describe_delivery_error,
     is_answer_late,
 )
+from .notification import SENT, Notification, Outcome
 from .payloads import build_payload, get_template_fields
 from .tls import make_tls_context
 

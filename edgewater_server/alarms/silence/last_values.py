@@ -24,10 +24,10 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
-from edgewater_server.alarms.incremental_reader import stream_query_batches
+from edgewater_server.alarms.evaluation.incremental_reader import stream_query_batches
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.evaluation.value_sources import get_arrival_column, is_sequenced, is_stream, select_values
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.value_sources import get_arrival_column, is_sequenced, is_stream, select_values
 from lake.query.engine import Relation
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries

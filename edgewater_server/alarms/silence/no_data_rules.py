@@ -2,7 +2,7 @@
 
 Silence is counted only while the device could have been heard (see `listening.py` and `deadlines.py`). So neither an
 outage nor a lagging worker makes a device look silent. A restart of the alarm service alone changes nothing. Silence is
-measured in steady time (see `../timeline.py`).
+measured in steady time (see `../evaluation/timeline.py`).
 
 The alarm of a device that belongs to a site is delayed until another device there is seen after the first was due,
 which proves that the site is online. If none is seen, one alarm is raised for the whole site. When the site is back,
@@ -34,7 +34,7 @@ from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.notices import Notice
 from edgewater.text.units import format_duration
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
-from edgewater_server.alarms.occurrence import (
+from edgewater_server.alarms.evaluation.occurrence import (
     NOT_EXPECTED,
     NOT_WATCHED,
     OUTSIDE_HOURS,
@@ -42,7 +42,7 @@ from edgewater_server.alarms.occurrence import (
     AlarmKey,
     Occurrence,
 )
-from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.status.device_stats import DevicePresence
 from lake.devices.expectation import may_be_silent
 from lake.views.inheritance import get_inherited_keys

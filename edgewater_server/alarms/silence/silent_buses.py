@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from edgewater.protocol.names import get_gateway, label_device
 from edgewater_server.alarms.definition.config_types import AlarmRule
-from edgewater_server.alarms.occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
+from edgewater_server.alarms.evaluation.occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 
 __all__ = ["CHILDREN_MIN", "TOGETHER_S_MAX", "Child", "SilentBuses", "is_bus_alarm", "is_group_alarm"]
 

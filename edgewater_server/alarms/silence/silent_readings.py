@@ -35,8 +35,8 @@ import msgspec
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import get_gateway
 from edgewater_server.alarms.definition.config_types import AlarmRule, DeviceDetails, RuleKind
-from edgewater_server.alarms.lateness import get_send_interval_s
-from edgewater_server.alarms.occurrence import (
+from edgewater_server.alarms.evaluation.lateness import get_send_interval_s
+from edgewater_server.alarms.evaluation.occurrence import (
     NOT_EXPECTED,
     NOT_WATCHED,
     OUTSIDE_HOURS,
@@ -44,9 +44,9 @@ from edgewater_server.alarms.occurrence import (
     AlarmKey,
     Occurrence,
 )
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.evaluation.value_sources import get_arrival_column
 from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.value_sources import get_arrival_column
 from lake.devices.expectation import is_retired, may_be_silent
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier

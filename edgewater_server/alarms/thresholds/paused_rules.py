@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 import msgspec
 
 from edgewater_server.alarms.definition.config_types import AlarmRule
-from edgewater_server.alarms.occurrence import Occurrence
+from edgewater_server.alarms.evaluation.occurrence import Occurrence
 from stream_jobs.jobs.state_store import StateEntries
 
 from .values import SeriesKey

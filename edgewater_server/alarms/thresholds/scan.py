@@ -16,9 +16,9 @@ import pyarrow.compute as pc
 
 from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.time_units import datetime_to_us, us_to_datetime
-from edgewater_server.alarms.incremental_reader import IncrementalReader
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.value_sources import is_sequenced, is_stream, list_value_columns
+from edgewater_server.alarms.evaluation.incremental_reader import IncrementalReader
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.evaluation.value_sources import is_sequenced, is_stream, list_value_columns
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 

@@ -10,7 +10,7 @@ With `merge_within`, the matches that closely follow an event's first one are pa
 A rule on a state (`AlarmRule.is_state`) takes texts as values too. The other rules skip them.
 
 The state only ever reflects values. The time since the last value is applied to a copy (`project()`), because a value
-from that time may still arrive. All times are ordered times (see `../timeline.py`).
+from that time may still arrive. All times are ordered times (see `../evaluation/timeline.py`).
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater_server.alarms.definition.config_types import AlarmRule, is_unavailable
-from edgewater_server.alarms.occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
-from edgewater_server.alarms.timeline import ZERO, Era
+from edgewater_server.alarms.evaluation.occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
+from edgewater_server.alarms.evaluation.timeline import ZERO, Era
 
 __all__ = ["EVENT_BURST", "RATE_LIMITED", "Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
 

@@ -14,9 +14,14 @@ import pyarrow as pa
 from edgewater.protocol.streams import IMPORTED, READINGS, READINGS_TEXT
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater_server.alarms.definition.config_types import AlarmRule
-from edgewater_server.alarms.incremental_reader import iter_row_dicts, stream_query_batches
-from edgewater_server.alarms.timeline import Era, Timeline
-from edgewater_server.alarms.value_sources import get_arrival_column, is_stream, select_readings, select_values
+from edgewater_server.alarms.evaluation.incremental_reader import iter_row_dicts, stream_query_batches
+from edgewater_server.alarms.evaluation.timeline import Era, Timeline
+from edgewater_server.alarms.evaluation.value_sources import (
+    get_arrival_column,
+    is_stream,
+    select_readings,
+    select_values,
+)
 from lake.query.engine import Relation
 from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -13,8 +13,8 @@ from itertools import islice
 from typing import Any
 
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.redaction import redact_alarm
-from edgewater_server.alarms.table import ALARMS, LISTED_MAX, remove_start_time
+from edgewater_server.alarms.tracking.redaction import redact_alarm
+from edgewater_server.alarms.tracking.table import ALARMS, LISTED_MAX, remove_start_time
 from lake.devices.registry import read_registry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 

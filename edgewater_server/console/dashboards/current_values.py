@@ -8,7 +8,7 @@ from itertools import product
 from typing import Any
 
 from edgewater.protocol.streams import READINGS
-from edgewater_server.alarms.table import ALARMS
+from edgewater_server.alarms.tracking.table import ALARMS
 from edgewater_server.console.access.alarms import restrict_alarms
 from edgewater_server.console.devices.device_history import finite_or_none
 from edgewater_server.network_sql import MEMORY_BYTES

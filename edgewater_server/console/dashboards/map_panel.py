@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from edgewater.errors import quote_value
 from edgewater.protocol.streams import READINGS
-from edgewater_server.alarms.table import remove_start_time
+from edgewater_server.alarms.tracking.table import remove_start_time
 from lake.devices.selector import Selector
 from lake.planner.expired_rows import find_complete_from_s, format_local_time
 from lake.snapshots.internal_snapshot import InternalSnapshot

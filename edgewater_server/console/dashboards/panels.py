@@ -21,7 +21,7 @@ from typing import Any
 
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater.protocol.streams import MINUTES, READINGS_TEXT
-from edgewater_server.alarms.table import ALARMS, remove_start_time
+from edgewater_server.alarms.tracking.table import ALARMS, remove_start_time
 from edgewater_server.console.access.middleware import conceal_error
 from edgewater_server.console.devices.device_history import choose_step, explain_expired_range, query_lines, round_range
 from edgewater_server.console.monitoring.delays import Delay

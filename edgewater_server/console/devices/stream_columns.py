@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from edgewater.protocol.sibling_columns import find_siblings
-from edgewater_server.alarms.value_sources import explain_unusable_column, is_stream, select_values
+from edgewater_server.alarms.evaluation.value_sources import explain_unusable_column, is_stream, select_values
 from lake.devices.reading_settings import get_reading_setting
 from lake.planner.expired_rows import find_complete_from_s, format_local_time
 from lake.snapshots.internal_snapshot import InternalSnapshot

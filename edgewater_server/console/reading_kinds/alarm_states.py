@@ -10,7 +10,7 @@ from collections import defaultdict
 
 from edgewater.protocol.streams import READINGS_TEXT
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.table import ALARMS
+from edgewater_server.alarms.tracking.table import ALARMS
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .macro_input import Reading, Series

@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from edgewater.status.status_file import read_status
-from edgewater_server.alarms.coverage import Gap, measure_coverage
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.rule_checks.coverage import Gap, measure_coverage
 from edgewater_server.alarms.silence.ingest_status import read_ingest_status
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from edgewater.system.shared_files import last_good_files
-from edgewater_server.alarms.delivery.destinations import DESTINATIONS_FILE
+from edgewater_server.alarms.receivers.destinations import DESTINATIONS_FILE
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits

@@ -12,7 +12,7 @@ from python_calamine import CalamineWorkbook
 import lake
 from edgewater.status.services import AlarmsStatus
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard

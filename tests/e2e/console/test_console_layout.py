@@ -9,7 +9,7 @@ import pytest
 
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from lake.commits import open_commits
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_dashboards import IS_DRAWN, LAPTOP, PHONE, WALL, choose, create, open_dashboard

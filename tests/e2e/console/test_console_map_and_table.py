@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater_server import password_files
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.console_settings import ConsoleSettings

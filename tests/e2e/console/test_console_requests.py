@@ -14,7 +14,7 @@ from starlette.responses import JSONResponse
 import lake
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from lake.commits import open_commits
 from tests.support.data.landed_lake import landed_lake

@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import pacing, panels
 from lake.commits import open_commits
 from tests.e2e.console.plant import register, write_points

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.receivers.notification import SENT, Notification, Outcome
 
 from .operations import Behavior
 

@@ -21,14 +21,16 @@ def _replace(seed: int, target: str, old: str, new: str) -> Sabotage:
     return Sabotage(seed, (Edit(f"edgewater_server.alarms.{target}", old, new),))
 
 
-_TRACKER = "edgewater_server.alarms.tracker:AlarmTracker."
+_TRACKER = "edgewater_server.alarms.tracking.tracker:AlarmTracker."
 _SERIES = "thresholds.series:SeriesState."
 _SENDER = "delivery.delivery_queue:NotificationSender."
 
 SABOTAGES = {
     # Evaluation
     "late-readings-do-not-rewind": _replace(3, f"{_SERIES}rewind", "while self.is_late(at):", "while False:"),
-    "nothing-is-taken-back": _replace(2, "tracker:AlarmTracker.update_series", "evaluation.is_edit or", "True or"),
+    "nothing-is-taken-back": _replace(
+        2, "tracking.tracker:AlarmTracker.update_series", "evaluation.is_edit or", "True or"
+    ),
     "history-counts": _replace(3, "thresholds.values:ValueReader.__init__", "if with_history", "if True"),
     "edits-wait-for-a-value": _replace(3, "thresholds.edits:EditDetector.compare", "if not changed:", "if True:"),
     "removed-rules-stay-open": Sabotage(
@@ -52,8 +54,12 @@ SABOTAGES = {
         4, "thresholds.rules:ThresholdEvaluator.evaluate", "at <= present.at", "False"
     ),
     "hours-end-no-alarm": _replace(2, f"{_SERIES}pass_time", "if not is_inside:", "if False:"),
-    "steps-forward-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size > -_TOLERANCE"),
-    "steps-back-are-time": _replace(3, "timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size < _TOLERANCE"),
+    "steps-forward-are-time": _replace(
+        3, "evaluation.timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size > -_TOLERANCE"
+    ),
+    "steps-back-are-time": _replace(
+        3, "evaluation.timeline:Timeline.advance", "abs(size) <= _TOLERANCE", "size < _TOLERANCE"
+    ),
     # Timestamps from the future
     "future-rows-hide-a-rise": _replace(
         46, "queries.change_series:ChangeSeries.add", "> received_s + _AHEAD_S", "> math.inf"
@@ -84,12 +90,12 @@ SABOTAGES = {
         (Edit("lake.views.inheritance:is_inheritable", 'key == "site"', "False"),),
     ),
     # Restarts
-    "steps-are-forgotten": _replace(3, "timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),
+    "steps-are-forgotten": _replace(3, "evaluation.timeline:Timeline.take_changes", "if self.is_changed:", "if False:"),
     "pending-queries-are-forgotten": _replace(
         2, "queries.query_rules:QueryEvaluator.take_changes", "in changed", "in ()"
     ),
     "closed-alarms-return": _replace(
-        2, "tracker:AlarmTracker._add", "elif entry.condition_until is None:", "elif False:"
+        2, "tracking.tracker:AlarmTracker._add", "elif entry.condition_until is None:", "elif False:"
     ),
     "unsent-messages-are-forgotten": _replace(
         3, "delivery.outbox:NotificationOutbox._load_message", "self.add(message)", "pass"
@@ -113,6 +119,6 @@ SABOTAGES = {
         0, "delivery.outbox:NotificationOutbox._list_destinations", "is not None:", "is not None and False:"
     ),
     "nobody-is-told-of-failures": _replace(
-        0, "built_in_rules:BuiltInEvaluator.evaluate", "in self._sender.problems.items():", "in ():"
+        0, "self_monitoring.built_in_rules:BuiltInEvaluator.evaluate", "in self._sender.problems.items():", "in ():"
     ),
 }

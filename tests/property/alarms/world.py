@@ -16,7 +16,7 @@ import pyarrow as pa
 from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt, NotificationSender
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import close_alarm
+from edgewater_server.alarms.tracking.table import close_alarm
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.planner.name_resolution import prepare_query

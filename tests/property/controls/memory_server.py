@@ -26,9 +26,9 @@ from edgewater_server.alarms.controls import demands, live_devices, loop, report
 from edgewater_server.alarms.controls.tables import CONTROL_REQUESTS, CONTROLS, ControlRequest, build_request_rows
 from edgewater_server.alarms.controls.views import ControlView, list_controls
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.occurrence import AlarmKey
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.thresholds.values import Arrival, ValueSource
-from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.observation import StackObservation
 from stream_jobs.jobs.state_store import StateTakenError
 

@@ -15,8 +15,9 @@ import pyarrow as pa
 from edgewater_server.alarms.controls import tables
 from edgewater_server.alarms.controls.transport import ControlTransport
 from edgewater_server.alarms.controls.views import ControlView, list_controls
+from edgewater_server.alarms.saved_state import mark_restored
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import ALARMS, close_alarm
+from edgewater_server.alarms.tracking.table import ALARMS, close_alarm
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS
@@ -137,7 +138,7 @@ class RealServer:
         self._lake_folder = self._lake_folder.with_name(self._lake_folder.name + "-restored")
         shutil.copytree(self.folder / "backup", self._lake_folder)
         self.lake = open_commits(self._lake_folder)
-        tables.mark_restored(self.lake)
+        mark_restored(self.lake)
         self._held = []
         self._pages = None, {}
 

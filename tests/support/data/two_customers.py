@@ -15,7 +15,7 @@ from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import AlarmsStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard
 from lake.commits import Commits, open_commits

@@ -12,8 +12,8 @@ from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult, RunCheck, RunResult
 from edgewater_server.alarms.calls.queue import CallQueue
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.table import CALLS
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.commits import Commits
 from lake.tables.schema import READINGS
 

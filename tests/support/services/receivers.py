@@ -18,10 +18,11 @@ from aiosmtpd.controller import Controller
 
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.destinations import Destination
-from edgewater_server.alarms.delivery.notification import FIELDS, Notification, Outcome
+from edgewater_server.alarms.definition.message_fields import FIELDS
 from edgewater_server.alarms.delivery.trial import send_trial
 from edgewater_server.alarms.receivers import deliver
+from edgewater_server.alarms.receivers.destinations import Destination
+from edgewater_server.alarms.receivers.notification import Notification, Outcome
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S

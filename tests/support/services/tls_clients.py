@@ -24,9 +24,9 @@ from edge_agent.connection_factory import AgentConnectionFactory
 from edge_agent.enrollment.client import renew
 from edge_agent.install.doctor_probes import _probe_broker
 from edge_agent.settings import AgentSettings
+from edgewater_server.alarms.definition.addresses import parse_web_address
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers import kafka, mqtt, smtp_client, webhook
-from edgewater_server.alarms.receivers.addresses import parse_web_address
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.controller.client import ControllerClient
 from edgewater_server.doctor.collect import _inspect_identity

@@ -11,8 +11,8 @@ from edgewater.settings.secret_references import resolve_secret
 from edgewater.settings.toml_file import TomlFile
 from edgewater.system.shared_files import last_good_files
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.delivery.destinations import DestinationBook
 from edgewater_server.alarms.receivers import chat, kafka, mqtt, smtp_client, webhook
+from edgewater_server.alarms.receivers.destinations import DestinationBook
 from edgewater_server.stack.absent_secrets import find_absent_secrets
 from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.http_source.access import HttpAccess

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import pyarrow as pa
 
-from edgewater_server.alarms.delivery.notification import FIELDS
-from edgewater_server.alarms.table import ALARMS, MESSAGES, SCHEMA, close_alarm, list_open_alarms_by_device
+from edgewater_server.alarms.definition.message_fields import FIELDS
+from edgewater_server.alarms.tracking.table import ALARMS, MESSAGES, SCHEMA, close_alarm, list_open_alarms_by_device
 from lake.commits import open_commits
 from lake.tables.alarm_tables import ALARM_TABLES
 

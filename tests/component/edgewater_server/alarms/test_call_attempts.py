@@ -21,7 +21,7 @@ from edgewater.tls.identity import server_context
 from edgewater_server.alarms.calls import restarts
 from edgewater_server.alarms.calls.attempt import CallAttempt, CallResult, RunCheck, read_run, send_call
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import close_alarm, list_alarms
+from edgewater_server.alarms.tracking.table import close_alarm, list_alarms
 from lake.commits import Commits, open_commits
 from lake.tables.schema import READINGS
 from tests.support.data.certificates import Authority

@@ -12,8 +12,8 @@ import pytest
 from edgewater.protocol.health_reports import make_report
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.observation import StackObservation
 from lake.devices.registry import RegistryEntry, make_metadata_lookup

@@ -14,8 +14,8 @@ import pytest
 
 from edgewater import Job
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms import incremental_reader
-from edgewater_server.alarms.value_sources import explain_unusable_column
+from edgewater_server.alarms.evaluation import incremental_reader
+from edgewater_server.alarms.evaluation.value_sources import explain_unusable_column
 from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS

@@ -14,6 +14,7 @@ from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.controls import tables, target_set
 from edgewater_server.alarms.controls.transport import RunResult, SendOutcome, SendResult
 from edgewater_server.alarms.controls.views import list_controls
+from edgewater_server.alarms.saved_state import mark_restored
 from edgewater_server.alarms.service import AlarmService
 from lake.commits import open_commits
 from lake.devices.erasure import erase_device
@@ -268,7 +269,7 @@ def test_restore_voids_requests_and_values(site):
     site.start(PUMP)
     site.ask("on")
     request_id = site.submit("off")
-    tables.mark_restored(site.lake)
+    mark_restored(site.lake)
     site.start()
     site.run(11)
 

@@ -21,6 +21,7 @@ from edgewater_server.alarms.controls.tables import (
     Verdict,
 )
 from edgewater_server.alarms.controls.views import describe_control, limit_view, list_controls
+from edgewater_server.alarms.saved_state import mark_restored, read_restore_mark
 from lake.commits import open_commits
 from lake.devices.erasure import erase_device
 from lake.doctor.stream_tables import find_stream_conflicts
@@ -126,10 +127,10 @@ def test_an_invalid_request_is_not_stored(commits):
 
 
 def test_each_restore_raises_the_mark(commits):
-    marks = [tables.read_restore_mark(commits)]
+    marks = [read_restore_mark(commits)]
     for _ in range(2):
-        tables.mark_restored(commits)
-        marks.append(tables.read_restore_mark(commits))
+        mark_restored(commits)
+        marks.append(read_restore_mark(commits))
 
     assert 0 == marks[0] < marks[1] < marks[2]
 

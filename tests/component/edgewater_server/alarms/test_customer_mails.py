@@ -13,7 +13,7 @@ from edgewater.cli.main import main
 from edgewater.system.clock import read_utc
 from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt
 from edgewater_server.alarms.delivery.trial import send_trial
-from edgewater_server.alarms.lake_outage import LakeOutageNotifier
+from edgewater_server.alarms.self_monitoring.lake_outage import LakeOutageNotifier
 from edgewater_server.alarms.silence import ingest_status
 from lake.commits import open_commits
 from lake.devices.registry import update_registry

@@ -17,7 +17,7 @@ from edgewater_server.alarms.controls import tables
 from edgewater_server.alarms.controls.transport import SendOutcome, SendResult
 from edgewater_server.alarms.controls.views import list_controls
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
-from edgewater_server.alarms.delivery.notification import SENT
+from edgewater_server.alarms.receivers.notification import SENT
 from edgewater_server.alarms.receivers.payloads import build_payload
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.stack.hosts.project_follower import compute_project_digests

@@ -14,13 +14,13 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.system.clock import read_utc
-from edgewater_server.alarms.backtest import backtest_rules
 from edgewater_server.alarms.calls import queue
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.alarms.table import ALARMS, close_alarm
+from edgewater_server.alarms.evaluation.timeline import Era
+from edgewater_server.alarms.rule_checks.backtest import backtest_rules
 from edgewater_server.alarms.thresholds.edits import EditDetector
 from edgewater_server.alarms.thresholds.series import SeriesRules, SeriesState
-from edgewater_server.alarms.timeline import Era
+from edgewater_server.alarms.tracking.table import ALARMS, close_alarm
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.component.edgewater_server.alarms.test_control_loop import PUMP, Site

@@ -10,9 +10,9 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.alarms.delivery import delivery_queue
-from edgewater_server.alarms.delivery.notification import SENT
+from edgewater_server.alarms.receivers.notification import SENT
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import list_alarms
+from edgewater_server.alarms.tracking.table import list_alarms
 from tests.component.edgewater_server.alarms.test_late_rows import START, Site
 
 DAY_S = 86_400

@@ -15,9 +15,9 @@ import pytest
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock, read_utc
-from edgewater_server.alarms.backtest import backtest_rules
-from edgewater_server.alarms.incremental_reader import IncrementalReader
+from edgewater_server.alarms.evaluation.incremental_reader import IncrementalReader
 from edgewater_server.alarms.queries import change_rules
+from edgewater_server.alarms.rule_checks.backtest import backtest_rules
 from edgewater_server.alarms.service import AlarmService
 from lake.commits import open_commits
 from lake.devices.registry import update_registry

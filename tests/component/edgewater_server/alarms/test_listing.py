@@ -11,8 +11,8 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
-from edgewater_server.alarms.occurrence import Occurrence
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.evaluation.occurrence import Occurrence
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from lake.commits import open_commits
 
 

@@ -20,16 +20,17 @@ import lake
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.controls.tables import mark_restored
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.message_fields import format_topic
 from edgewater_server.alarms.delivery import retries
-from edgewater_server.alarms.delivery.notification import SENT, Outcome
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.receivers import mqtt
-from edgewater_server.alarms.receivers.payloads import build_payload, format_topic
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
+from edgewater_server.alarms.receivers.payloads import build_payload
+from edgewater_server.alarms.saved_state import mark_restored
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.table import MESSAGES
-from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.tracking.table import MESSAGES
 from edgewater_server.status.problem_list import ProblemList
 from lake.commits import Commits, open_commits
 from lake.devices.registry import update_registry

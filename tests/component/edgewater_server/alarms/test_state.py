@@ -12,7 +12,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import IMPORTED
 from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import close_alarm, list_alarms
+from edgewater_server.alarms.tracking.table import close_alarm, list_alarms
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from tests.support.data.keyed_steps import table_of

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pytest
 
 from edgewater.errors import SettingsError
-from edgewater_server.alarms.backtest import backtest_rules
-from edgewater_server.alarms.coverage import measure_coverage
+from edgewater_server.alarms.rule_checks.backtest import backtest_rules
+from edgewater_server.alarms.rule_checks.coverage import measure_coverage
 from edgewater_server.alarms.thresholds.values import SeriesKey, read_latest_times
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT

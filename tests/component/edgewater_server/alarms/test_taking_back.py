@@ -13,12 +13,13 @@ import pytest
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock, SystemClock, read_utc
 from edgewater_server.alarms import process, service
-from edgewater_server.alarms.controls.tables import mark_restored
 from edgewater_server.alarms.controls.transport import SendOutcome, SendResult
+from edgewater_server.alarms.definition.message_fields import format_topic
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
-from edgewater_server.alarms.delivery.notification import SENT
-from edgewater_server.alarms.receivers.payloads import build_payload, format_topic
+from edgewater_server.alarms.receivers.notification import SENT
+from edgewater_server.alarms.receivers.payloads import build_payload
+from edgewater_server.alarms.saved_state import mark_restored
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.standby.handover import WAIT_MAX_S, Handover
 from edgewater_server.alarms.standby.links import AlarmLinks

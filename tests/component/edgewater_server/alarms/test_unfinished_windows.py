@@ -7,7 +7,7 @@ import pytest
 
 from edgewater import Job
 from stream_jobs.engine.registration import register_job
-from tests.component.edgewater_server.alarms.test_coverage import WatchedLake, rows_of
+from tests.component.edgewater_server.alarms.rule_checks.test_coverage import WatchedLake, rows_of
 
 COLUMN = 'stream = "scores"\nreading = "score"\n'
 HOP = """SELECT device, window_start + INTERVAL '30 min' AS ts, avg(value) AS score

@@ -23,7 +23,8 @@ import lake
 from edge_agent.spool.disk_reserve import RESERVE_NAME
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.errors import StopError
-from edgewater_server.alarms.controls.tables import CONTROLS, TargetRecord, build_control_rows, read_restore_mark
+from edgewater_server.alarms.controls.tables import CONTROLS, TargetRecord, build_control_rows
+from edgewater_server.alarms.saved_state import read_restore_mark
 from edgewater_server.backup.folder import backups_in
 from edgewater_server.backup.restore import _record_gap
 from edgewater_server.stack_files.manifest import read_manifest, write_manifest

@@ -14,7 +14,7 @@ import pytest
 
 import lake
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.incremental_reader import stream_query_batches
+from edgewater_server.alarms.evaluation.incremental_reader import stream_query_batches
 from lake.query import connection_cache
 from lake.query.caches import distinct_values
 from lake.query.deadline import QueryDeadline

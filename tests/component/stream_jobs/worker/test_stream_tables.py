@@ -11,7 +11,7 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.errors import RetryError
 from edgewater.protocol.columns import dictionary_column, timestamp_column
-from edgewater_server.alarms.table import ALARMS, SCHEMA, list_alarms
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA, list_alarms
 from lake.commits import open_commits
 from lake.devices.registry import read_registry
 from lake.refresh import reloading

@@ -22,7 +22,7 @@ from edgewater_server.alarms.controls.transport import RunResult, SendOutcome, S
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.definition.controls import Control
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
-from edgewater_server.alarms.delivery.notification import SENT, Notification, Outcome
+from edgewater_server.alarms.receivers.notification import SENT, Notification, Outcome
 from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.definition.topic_patterns import topic_matches

@@ -12,8 +12,8 @@ import pytest
 from edgewater_server.alarms.calls import restarts
 from edgewater_server.alarms.calls.attempt import RunResult
 from edgewater_server.alarms.calls.table import build_call_rows, load_relevant_calls
-from edgewater_server.alarms.table import CALLS
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.tracking.table import CALLS
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.commits import open_commits
 from tests.support.fakes.called_plant import (
     CLOSE,

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 import msgspec
 
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.destinations import Destination, DestinationBook
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.receivers.destinations import Destination, DestinationBook
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 
 
 def test_receiver_of_an_unknown_kind_does_not_hide_the_other_destinations(tmp_path):

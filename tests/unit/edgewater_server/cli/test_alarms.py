@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pyarrow as pa
 
 from edgewater.cli.main import main
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from lake.commits import open_commits
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pyarrow as pa
 
-from edgewater_server.alarms.table import ALARMS, SCHEMA, list_alarms
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA, list_alarms
 from edgewater_server.console.write_api import apply_change
 from lake.commits import open_commits
 from lake.devices.registry import read_registry

@@ -11,6 +11,7 @@ import pytest
 from edgewater.protocol.health_reports import make_report
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence import ingest_status
 from edgewater_server.alarms.silence.ingest_status import (
     IngestStatus,
@@ -18,7 +19,6 @@ from edgewater_server.alarms.silence.ingest_status import (
     list_disconnected_services,
 )
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
-from edgewater_server.alarms.timeline import Timeline
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.report import build_status_report
 from stream_jobs.presence.expectations import Expectations

@@ -17,11 +17,11 @@ import pytest
 from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms import built_in_rules
 from edgewater_server.alarms.delivery import delivery_queue, retries
 from edgewater_server.alarms.exports import result_export
+from edgewater_server.alarms.self_monitoring import built_in_rules
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.alarms.table import mute_alarm
+from edgewater_server.alarms.tracking.table import mute_alarm
 from lake.devices.registry import update_registry
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job

@@ -8,7 +8,7 @@ import pytest
 
 from edgewater_server.alarms.delivery import batches
 from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S, NotificationSender
-from edgewater_server.alarms.delivery.notification import SENT, Outcome
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from edgewater_server.alarms.service import AlarmService
 from tests.component.edgewater_server.alarms.test_late_rows import Site
 from tests.support.cases import extended_except

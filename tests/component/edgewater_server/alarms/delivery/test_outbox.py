@@ -11,17 +11,17 @@ import pyarrow as pa
 import pytest
 
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.audiences import choose_substitutes
+from edgewater_server.alarms.definition.audiences import choose_substitutes
 from edgewater_server.alarms.definition.config import AlarmConfig
+from edgewater_server.alarms.definition.message_fields import format_topic
 from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S, NotificationSender
-from edgewater_server.alarms.delivery.destinations import DestinationBook
-from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
+from edgewater_server.alarms.evaluation.timeline import Timeline
+from edgewater_server.alarms.receivers.destinations import DestinationBook
 from edgewater_server.alarms.receivers.failures import RetryLaterError
-from edgewater_server.alarms.receivers.payloads import format_topic
-from edgewater_server.alarms.table import ALARMS, MESSAGES, SCHEMA, list_alarms
-from edgewater_server.alarms.timeline import Timeline
-from edgewater_server.alarms.tracker import AlarmRecord
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
+from edgewater_server.alarms.tracking.table import ALARMS, MESSAGES, SCHEMA, list_alarms
+from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.commits import open_commits
 
 A, B, C = (f"https://{host}.example/hush" for host in "abc")

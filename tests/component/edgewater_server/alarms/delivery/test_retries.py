@@ -8,9 +8,9 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S
-from edgewater_server.alarms.delivery.destinations import Destination
-from edgewater_server.alarms.delivery.notification import SENT
+from edgewater_server.alarms.receivers.destinations import Destination
 from edgewater_server.alarms.receivers.failures import RetryLaterError, UnconfirmedError
+from edgewater_server.alarms.receivers.notification import SENT
 from tests.component.edgewater_server.alarms.delivery.test_outbox import DAY_S, PERSON, A, World, hook, lamp
 from tests.support.services.receivers import message
 

@@ -15,9 +15,10 @@ import pyarrow as pa
 import pytest
 
 from edgewater.cli.main import main
-from edgewater_server.alarms import built_in_rules, incremental_reader
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.schedules import WeeklySchedule
+from edgewater_server.alarms.evaluation import incremental_reader
+from edgewater_server.alarms.self_monitoring import built_in_rules
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.devices.registry import update_registry

@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import fleet_summary
 from edgewater_server.console.dashboards.fleet import FleetReader
 from lake.commits import open_commits

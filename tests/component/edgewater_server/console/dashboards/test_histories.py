@@ -16,7 +16,7 @@ import pytest
 import lake
 from edgewater.errors import RejectError
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import groups, histories
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.fleet import FleetReader

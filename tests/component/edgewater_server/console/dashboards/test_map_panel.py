@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pyarrow as pa
 import pytest
 
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import map_panel, positions
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.fleet import FleetReader

@@ -17,7 +17,7 @@ import pytest
 
 from edgewater.errors import RejectError
 from edgewater.system.clock import SystemClock
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.dashboards import panels
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.fleet import FleetReader

@@ -16,7 +16,7 @@ from starlette.testclient import TestClient
 
 from edgewater.errors import RetryError
 from edgewater_server import password_files
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import fleet_summary, pacing, panels

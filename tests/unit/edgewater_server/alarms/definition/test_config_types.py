@@ -3,7 +3,7 @@
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import RuleKind
-from edgewater_server.alarms.table import SCHEMA
+from edgewater_server.alarms.tracking.table import SCHEMA
 
 
 def test_rule_kinds_are_stored_and_printed_as_in_earlier_releases():

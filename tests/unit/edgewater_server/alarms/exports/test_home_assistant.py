@@ -10,10 +10,10 @@ import pyarrow as pa
 from edgewater.system.clock import ManualClock, read_utc
 from edgewater_server.alarms.definition.config import HOME_ASSISTANT
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.delivery.destinations import DestinationBook
 from edgewater_server.alarms.delivery.outbox import NotificationOutbox
+from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.exports.home_assistant import PUBLISH_INTERVAL_S, HomeAssistantPublisher
-from edgewater_server.alarms.timeline import Timeline
+from edgewater_server.alarms.receivers.destinations import DestinationBook
 from lake.commits import open_commits
 from lake.devices.selector import ALL
 from lake.tables.schema import READINGS

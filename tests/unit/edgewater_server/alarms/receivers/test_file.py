@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.alarms.delivery.notification import SENT
 from edgewater_server.alarms.receivers import deliver
+from edgewater_server.alarms.receivers.notification import SENT
 from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
 from tests.support.services.receivers import load_receiver, message, send

@@ -12,9 +12,9 @@ import pytest
 from aiosmtpd.smtp import AuthResult
 
 from edgewater.cli.main import main
-from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import smtp_client
 from edgewater_server.alarms.receivers.failures import UnconfirmedError
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from tests.support.services.receivers import load_receiver, mail_server, message, send, server_tls, trial
 from tests.support.wait import DEADLINE_S
 

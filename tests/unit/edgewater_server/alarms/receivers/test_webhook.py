@@ -11,9 +11,9 @@ from email.utils import formatdate
 
 import pytest
 
-from edgewater_server.alarms.delivery.notification import SENT, Outcome
 from edgewater_server.alarms.receivers import webhook
 from edgewater_server.alarms.receivers.failures import RetryLaterError, UnconfirmedError
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.services.receivers import load_receiver, message, send, server_tls, trial, web_server

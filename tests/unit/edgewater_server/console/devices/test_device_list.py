@@ -11,7 +11,7 @@ import lake
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
-from edgewater_server.alarms.table import ALARMS, SCHEMA
+from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.devices import device_list
 from edgewater_server.console.devices.latest_values import TEXT_CHARACTERS_MAX
