@@ -12,7 +12,7 @@ import { useUser } from "../../shared/status.js";
 import { safeLines, safeText } from "../../shared/text.js";
 import { changeUrl, getDeviceUrl, useUrlParams } from "../../shared/url.js";
 import { Button, ErrorNotice } from "../../shared/widgets.js";
-import { describeRows, FormatQuestion, OverlapQuestion, Preview } from "./preview.js";
+import { describeRows, EncodingInput, FormatQuestion, OverlapQuestion, Preview } from "./preview.js";
 
 /** @import { Actions } from "./preview.js" */
 
@@ -162,7 +162,9 @@ function describeUpload(file, actions) {
   const options = Object.entries(file.options).filter(([, value]) => value.length);
   const cleared = Object.fromEntries(options.map(([key, value]) => [key, Array.isArray(value) ? [] : ""]));
   const resetButton = html`<p><${Button} onClick=${() => actions.setOptions(cleared)}>Reset the options<//></p>`;
-  return [size, [failure, options.length > 0 && resetButton]];
+  // UTF-16 without a byte order mark can be valid UTF-8, so it fails without a question about its encoding.
+  const encodingInput = html`<div class="answers"><${EncodingInput} file=${file} actions=${actions} /></div>`;
+  return [size, [failure, file.said.includes("--encoding") && encodingInput, options.length > 0 && resetButton]];
 }
 
 /** @param {{ id: string }} props */

@@ -82,6 +82,14 @@ export function OverlapQuestion({ question: { subject, answers }, actions }) {
   return html`<${Question} subject=${subject} text="Nothing has been imported. What should happen?">${items}<//>`;
 }
 
+/** @param {{ file: Api.Upload, actions: Actions }} props */
+export function EncodingInput({ file, actions }) {
+  const setEncoding = handleValue((encoding) => actions.setOptions({ encoding: encoding.trim() }));
+  return html`
+    <label>Encoding<input name="encoding" defaultValue=${file.options.encoding} onChange=${setEncoding} /></label>
+  `;
+}
+
 /**
  * The inputs for what the file does not say, filled with the guesses.
  * @param {PreviewProps} props
@@ -101,7 +109,12 @@ function Guesses({ file, preview, actions }) {
       </select>
     </label>
   `;
-  return [preview.device != null && deviceInput, preview.zone_is_open && zoneInput];
+  const encodingInput = html`<${EncodingInput} file=${file} actions=${actions} />`;
+  return [
+    preview.device != null && deviceInput,
+    preview.zone_is_open && zoneInput,
+    !!file.options.encoding && encodingInput,
+  ];
 }
 
 /** @param {{ preview: Api.FilePreview }} props */
