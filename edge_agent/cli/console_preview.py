@@ -10,6 +10,7 @@ Limits: COLUMNS_SHOWN columns and CHARACTERS_SHOWN per cell. The search for unre
 
 from __future__ import annotations
 
+import functools
 import sys
 import time
 from contextlib import closing
@@ -32,6 +33,7 @@ from edgewater.file_formats import (
     Plan,
     Question,
     RejectedRow,
+    RowSource,
     is_line_protocol_file,
 )
 from edgewater.file_formats.planning.ambiguity import Answer, apply_answer
@@ -63,9 +65,7 @@ def build_preview(path: Path, options: FileOptions, directory: Path, device: str
         named=bool(device),
         options=options,
         project_zone=read_project_timezone(None) or "UTC",  # The console passes it on in the environment.
-        source=open_line_protocol(path, options.device_column, options.texts)
-        if is_line_protocol_file(path, options)
-        else None,
+        open_source=functools.partial(_open_source, path),
     )
     with closing(PreviewStore(directory / "import")) as store:
         planned = find_or_plan_import(store, request)
@@ -76,11 +76,17 @@ def build_preview(path: Path, options: FileOptions, directory: Path, device: str
         record = planned.record
         # The page shows this name again when the user clears their own.
         default_device = store.resolve_device(default_device_name(path)) if device else record.device
-        if request.source:
-            preview = _describe_line_protocol(request.source, record.plan)
+        if planned.source:
+            preview = _describe_line_protocol(planned.source, record.plan)
         else:
             preview = _describe_table(record.plan, path, record.options, store)
     return {**preview, "device": default_device if record.plan.device_index is None else None}
+
+
+def _open_source(path: Path, options: FileOptions) -> FileSource | None:
+    if is_line_protocol_file(path, options):
+        return open_line_protocol(path, options.device_column, options.texts)
+    return None
 
 
 def _describe_table(plan: Plan, path: Path, options: FileOptions, store: PreviewStore) -> dict[str, Any]:
@@ -103,7 +109,7 @@ def _describe_table(plan: Plan, path: Path, options: FileOptions, store: Preview
     }
 
 
-def _describe_line_protocol(source: FileSource, plan: Plan) -> dict[str, Any]:
+def _describe_line_protocol(source: RowSource, plan: Plan) -> dict[str, Any]:
     """Return the preview of a file without columns, whose readings take their place."""
     summary = summarize_source(source, plan)
     columns = [

@@ -20,7 +20,7 @@ FILE_OPTIONS = {
     "missing": ("MARK", "mark of a missing reading: --missing=-999, MM, or wind=99 for one column; `none` keeps all"),
     "decimal": ("SIGN", "decimal separator: . or ,"),
     "delimiter": ("CHAR", "field delimiter: one character, tab or spaces"),
-    "encoding": ("NAME", "text encoding, such as cp1252"),
+    "encoding": ("NAME", "text encoding, such as cp1252 or utf-16 (default: UTF-8)"),
     "sheet": ("NAME", "sheet of a workbook"),
     "header-line": ("LINE", "the line with the column names, or 0 for none; selects one of several tables"),
     "name-column": ("COLUMN", "the column with the name of each row's reading; a+b joins two columns"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import shlex
 import sys
@@ -257,7 +258,6 @@ class _FileCommand:
         if self.arguments.sql is not None:
             return plan_query(self.arguments.sql, open_query(self.arguments.sql), self.arguments.gateway)
         options = self.answers.options()
-        source = open_file_source(self.arguments, path, options)
         device = self.arguments.device
         while True:
             request = ImportRequest(
@@ -268,7 +268,7 @@ class _FileCommand:
                 options=options,
                 project_zone=read_project_timezone(self.arguments.config) or "UTC",
                 again=again,
-                source=source,
+                open_source=functools.partial(open_file_source, self.arguments, path),
             )
             result = plan(request)
             if not isinstance(result, Question):

@@ -58,7 +58,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     missing: tuple[str, ...] = ()
     """Numbers or words that mean "no reading": -999, MM, or wind=99 for one column. `none` keeps every number."""
     encoding: str = ""
-    """The name of a Python codec, such as cp1252."""
+    """The name of a Python codec, such as cp1252. The default is UTF-8."""
     sheet: str = ""
     """The sheet of a workbook."""
     header_line: str = ""

@@ -88,6 +88,9 @@ def add_registry_commands(commands: Any) -> None:
         "  edgewater devices import devices.csv\n",
     )
     import_parser.add_argument("file", type=Path, metavar="FILE.csv")
+    import_parser.add_argument(
+        "--encoding", default="", metavar="NAME", help="such as cp1252 or utf-16 (default: UTF-8)"
+    )
     import_parser.add_argument("--new", action="store_true", help="allow devices that have never sent anything")
 
 
@@ -248,7 +251,7 @@ def _import(arguments: argparse.Namespace) -> int:
     from lake.devices.registry import NotACounterError, get_existing_labels, read_registry
 
     path: Path = arguments.file
-    lines = _read_rows(path)
+    lines = _read_rows(path, arguments.encoding)
     with open_stack_lake(arguments.dir) as lake:
         entries = read_registry(lake.snapshot())
         positions = {row["device"]: f"{path}:{line}: " for line, row in lines}
@@ -309,12 +312,12 @@ def _check_unchanged(where: str, row: Mapping[str, str], entry: RegistryEntry | 
         )
 
 
-def _read_rows(path: Path) -> list[tuple[int, dict[str, str]]]:
+def _read_rows(path: Path, encoding: str) -> list[tuple[int, dict[str, str]]]:
     """Return the line number and the cells by column for each device. Raise RejectError if the file is invalid."""
     from edgewater.file_formats import FileOptions
     from lake.file_tables.rows import open_table
 
-    table = open_table(path, FileOptions(), FILE_BYTES_MAX, key="device")
+    table = open_table(path, FileOptions(encoding=encoding), FILE_BYTES_MAX, key="device")
     rows = list(table.rows)
 
     rows_by_device: dict[str, tuple[int, dict[str, str]]] = {}

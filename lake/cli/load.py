@@ -37,7 +37,7 @@ def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
     parser.add_argument("file", type=Path, metavar="FILE", help="CSV (also compressed), a spreadsheet or Parquet")
     parser.add_argument("--replace", action="store_true", help="replace the table if it exists")
     parser.add_argument("--sheet", default="", metavar="NAME", help="the sheet of a workbook that has several")
-    parser.add_argument("--encoding", default="", metavar="NAME", help="such as cp1252 (default: detected)")
+    parser.add_argument("--encoding", default="", metavar="NAME", help="such as cp1252 or utf-16 (default: UTF-8)")
     parser.add_argument("--delimiter", default="", metavar="CHAR", help="or tab, or spaces (default: detected)")
     parser.add_argument(
         "--decimal", default="", choices=(".", ","), metavar="SIGN", help="the decimal separator (default: detected)"

@@ -255,7 +255,11 @@ def grow_file_beyond_its_guesses(harness: ImportHarness, generator: random.Rando
 
     def run_import(**options: str) -> None:
         path.write_text("\n".join(lines) + generator.choice(["\n", ""]), "cp1252")
-        if isinstance(question := harness.run_import(path, **options), Question):
+        question = harness.run_import(path, **options)
+        if isinstance(question, Question) and question.answers[0].field == "encoding":
+            options["encoding"] = "cp1252"
+            question = harness.run_import(path, **options)
+        if isinstance(question, Question):
             assert question.answers[0].value == "replace", question.text()
             harness.run_import(path, "replace", **options)
 

@@ -1,6 +1,6 @@
 """Decide whether a file was imported before and where to resume, based on its content and its format options.
 
-A file that has grown is planned and checked again as a whole. Only the user's options are remembered, never a guess.
+A file that has grown is planned and checked again as a whole. Only the user's options and the encoding are remembered.
 The import resumes if the new plan gives the same readings for the earlier rows, and is corrected otherwise.
 """
 
@@ -16,11 +16,15 @@ import msgspec
 from edgewater.file_formats import FileOptions, FilePosition, FileSource, Plan, Question, RowSource, plan_file
 from edgewater.file_formats.plan import TableFormat
 from edgewater.file_formats.planning.assumed_zone import has_assumed_zone
+from edgewater.file_formats.planning.encoding_question import ask_about_encoding
 from edgewater.file_formats.planning.plan_comparison import describe_plan_change, give_same_readings, without_statistics
+from edgewater.file_formats.reading.compression import detect_file_type
+from edgewater.file_formats.reading.encodings import DEFAULT_ENCODING
 from edgewater.file_formats.reading.row_source import build_source_plan
 
 from .fingerprint import compute_fingerprints
 from .import_store import ImportRecord, ImportStore
+from .stored_encoding import adopt_encoding, find_stored_encoding
 
 __all__ = ["ImportRequest", "PlannedImport", "find_or_plan_import", "plan_query"]
 
@@ -36,8 +40,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     options: FileOptions = FileOptions()
     project_zone: str = "UTC"
     again: bool = False
-    source: FileSource | None = None
-    """Reads the file, unless it is a table."""
+    open_source: Callable[[FileOptions], FileSource | None] | None = None
+    """Returns what reads the file, or None for a table. It gets the file's encoding, which may be an earlier one."""
 
 
 class PlannedImport(NamedTuple):
@@ -81,7 +85,7 @@ def find_or_plan_import(
     if isinstance(planned, Question):
         return planned
     others = {file.import_id for file in history.versions.values() if _is_other_table(planned.record.plan, file)}
-    return planned._replace(other_tables=tuple(others), source=request.source)
+    return planned._replace(other_tables=tuple(others), source=history.source)
 
 
 class _FileHistory:
@@ -89,11 +93,8 @@ class _FileHistory:
 
     def __init__(self, store: ImportStore, request: ImportRequest, has_lost_live_rows: Callable[[int], bool]) -> None:
         self._store = store
-        self._request = request
         self._has_lost_live_rows = has_lost_live_rows
         self._path = str(request.path.absolute())
-        source = request.source
-        self._definition = source.definition if source else ""
         fingerprints = compute_fingerprints(request.path, store.extents())
         self._whole_file = fingerprints[-1]
         self.versions: dict[int, ImportRecord] = {}
@@ -106,8 +107,23 @@ class _FileHistory:
                     self.versions[file_id] = file
                     import_ids.add(file.import_id)
 
+        options = msgspec.structs.replace(request.options, encoding=self._choose_encoding(request))
+        self._request = msgspec.structs.replace(request, options=options)
+        for file_id, file in self.versions.items():
+            self.versions[file_id] = adopt_encoding(request.path, file, options.encoding)
+
+        self.source = request.open_source(options) if request.open_source else None
+        self._definition = self.source.definition if self.source else ""
         plan_table = functools.partial(plan_file, request.path, default_zone=self._choose_default_zone())
-        self._plan_with = functools.cache(source.plan if source else plan_table)
+        self._plan_with = functools.cache(self.source.plan if self.source else plan_table)
+
+    def _choose_encoding(self, request: ImportRequest) -> str:
+        """Return the encoding that the user gives, or else that of the earlier import, so that no name changes."""
+        previous = next(iter(self.versions.values()), None)
+        if request.options.encoding or previous is None:
+            return request.options.encoding
+        encoding = find_stored_encoding(request.path, previous)
+        return "" if encoding == DEFAULT_ENCODING else encoding
 
     def _choose_default_zone(self) -> str:
         """Return the zone that an earlier import has fallen back to, so that a changed setting moves no rows."""
@@ -142,7 +158,12 @@ class _FileHistory:
                 return plan
             if without_statistics(plan) != without_statistics(previous.plan):
                 return None
-        return self._resume(file_id, previous)
+        planned = self._resume(file_id, previous)
+        if planned.record.finished:
+            return planned
+        # Releases up to 0.9 also began to import files with damaged bytes.
+        path = self._request.path
+        return ask_about_encoding(path, detect_file_type(path), previous.plan.table.encoding) or planned
 
     def _continue_grown(self, file_id: int, previous: ImportRecord) -> PlannedImport | Question | None:
         """Return None if the request's options, and not the appended rows, change the readings of `previous`."""

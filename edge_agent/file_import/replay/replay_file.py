@@ -6,6 +6,7 @@ recognized. In a spreadsheet or Parquet file, it is a row count with the digest 
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,6 +21,7 @@ from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions, FilePosition, Plan, Question, RejectedRow, plan_file
 from edgewater.file_formats.planning.plan_comparison import give_same_readings
 from edgewater.file_formats.reading.compression import FileType, detect_file_type, open_decompressed
+from edgewater.file_formats.reading.encodings import DEFAULT_ENCODING
 from edgewater.file_formats.reading.number_formats import cell_shape, contradicts_decimal
 from edgewater.file_formats.reading.reader import CellCache, read_timed_blocks
 from edgewater.protocol.names import check_device
@@ -106,8 +108,8 @@ class ReplayFile:
         actual = {"json": "jsonl"}.get(plan.table.format, plan.table.format)
         if expected and actual != expected:
             raise StopError(f"file {self._path} is {actual}, not {expected}; omit --format")
-        if plan.table.encoding.startswith(("utf-16", "utf-32")):
-            name = plan.table.encoding.upper()
+        name = codecs.lookup(plan.table.encoding or DEFAULT_ENCODING).name.upper()
+        if name.startswith(("UTF-16", "UTF-32")):
             raise StopError(
                 f"file {self._path} is {name}; convert it to UTF-8 first: iconv -f {name} -t UTF-8 {self._path.name} > "
                 "utf8.csv, or use edgewater import"

@@ -89,10 +89,12 @@ class ReplayOptions:
             for omitted in itertools.combinations(defaults, count)
         ]
 
-    def format_options(self, columns: tuple[str, ...]) -> FileOptions:
-        """Return the format options that the user specified, restricted to `columns`."""
+    def format_options(self, columns: tuple[str, ...], match: PrefixMatch | None) -> FileOptions:
+        """Return the user's format options, restricted to `columns`. A file that was sent keeps its encoding."""
+        earlier = match.remembered.plan if match else None
         return msgspec.structs.replace(
             self.others,
+            encoding=self.others.encoding or (earlier.table.encoding if earlier else ""),
             time=(self.time,),
             device_column=self.device_column,
             columns=columns,
@@ -184,7 +186,7 @@ class Replay:
         for prefix in options.list_prefixes_without_answers():
             match = self._state.find(self._file, prefix)
             if match is not None and match.remembered.plan is not None:
-                plan = self._file.plan(options.format_options(options.columns), options.format)
+                plan = self._file.plan(options.format_options(options.columns, match), options.format)
                 indexes = {column.index for column in match.remembered.plan.columns}
                 plan = msgspec.structs.replace(
                     plan, columns=tuple(column for column in plan.columns if column.index in indexes)
@@ -198,11 +200,12 @@ class Replay:
         """Plan the file, and print which columns are sent."""
         options = self._options
         if match is None or (options.again and self._state.is_round_finished()):
-            plan = self._file.plan(options.format_options(options.columns), options.format)
+            plan = self._file.plan(options.format_options(options.columns, match), options.format)
         elif options.again:
-            plan = self._file.plan(options.format_options(match.remembered.columns), options.format)
+            plan = self._file.plan(options.format_options(match.remembered.columns, match), options.format)
         else:
-            plan = plan_resumed_replay(self._file, options.format_options(options.columns), options.format, match)
+            file_options = options.format_options(options.columns, match)
+            plan = plan_resumed_replay(self._file, file_options, options.format, match)
             self._file.use_plan(plan)
         self._columns = tuple(column.name for column in plan.columns)
         self.progress.size = plan.row_count

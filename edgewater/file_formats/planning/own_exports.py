@@ -19,7 +19,8 @@ from typing import Any
 import msgspec
 
 from edgewater.file_formats.plan import ColumnPlan, FileOptions, Plan, TableFormat, TimePlan
-from edgewater.file_formats.reading.compression import FileType, open_text, report_damage
+from edgewater.file_formats.reading.compression import FileType, report_damage
+from edgewater.file_formats.reading.encodings import open_text
 from edgewater.file_formats.reading.formula_escapes import are_escaped, unescape_formula
 from edgewater.file_formats.reading.parquet_rows import parquet_types
 from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from edgewater.file_formats.plan import Plan
+from edgewater.file_formats.reading.encodings import UndecodableTextError
 from edgewater.file_formats.reading.reader import read_batches
 
 __all__ = ["describe_plan_change", "give_same_readings", "without_statistics"]
@@ -24,7 +25,13 @@ def give_same_readings(path: Path, old: Plan, new: Plan, last_line: int) -> bool
         return True
     if old.source or new.source:
         return last_line < new.time.first_unclear_line
-    return _compute_checksum(path, old, last_line) == _compute_checksum(path, new, last_line)
+    checksum = _compute_checksum(path, new, last_line)
+    try:
+        return checksum == _compute_checksum(path, old, last_line)
+    except UndecodableTextError:
+        # The bytes are in appended lines, or in damaged cells that a release up to 0.9 has left out.
+        table = msgspec.structs.replace(old.table, encoding=new.table.encoding)
+        return checksum == _compute_checksum(path, msgspec.structs.replace(old, table=table), last_line)
 
 
 def _compute_checksum(path: Path, plan: Plan, last_line: int) -> int:

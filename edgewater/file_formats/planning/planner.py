@@ -1,6 +1,6 @@
 """Analyse a whole file and return the plan for reading it, or a question that only the user can answer.
 
-1. Detect the file type, the encoding and the table's layout (`table_detection.py`).
+1. Check that the text can be decoded (`encoding_question.py`), and detect the table's layout (`table_detection.py`).
 2. Read all rows and profile the cells of each column (`column_profile.py`).
 3. Choose the time, device, name and value columns (`column_roles.py`), or raise AmbiguousFileError.
 4. Parse all timestamps to find their range and the order of the rows.
@@ -44,6 +44,7 @@ from .checks.values import TotalRowError
 from .column_profile import FileProfile, profile_file
 from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
+from .encoding_question import ask_about_encoding
 from .own_exports import read_workbook_zone
 from .table_detection import check_single_table, detect_table
 
@@ -81,9 +82,12 @@ def plan_file(
         StopError: The file is missing, empty or damaged, or has no table with timestamps. The message says what to do.
     """
     path = Path(path)
-    detect_file_type(path)  # No query helps with a file that is missing, empty or of another kind.
+    options = options or FileOptions()
+    # No query helps with a file that is missing, empty or of another kind.
+    if question := ask_about_encoding(path, detect_file_type(path), options.encoding):
+        return question
     try:
-        return _plan_or_ask(path, options or FileOptions(), default_zone, numbers_only=numbers_only)
+        return _plan_or_ask(path, options, default_zone, numbers_only=numbers_only)
     except StopError as error:
         if numbers_only or isinstance(error, SettingsError):
             raise

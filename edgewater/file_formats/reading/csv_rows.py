@@ -19,8 +19,9 @@ from edgewater.errors import StopError
 from edgewater.file_formats.plan import CHUNK_ROWS
 
 from .arrow_cells import split_with_arrow
-from .compression import DAMAGED_FILE_ERRORS, FileType, open_text
+from .compression import DAMAGED_FILE_ERRORS, FileType
 from .csv_fast_path import columns_of
+from .encodings import open_text
 
 __all__ = ["Chunk", "Dialect", "csv_chunks", "find_column_gaps", "strip_byte_order_marks", "text_chunks"]
 

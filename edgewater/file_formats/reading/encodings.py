@@ -1,134 +1,113 @@
-"""Detect the text encoding of a file from its entire content."""
+"""Decode a file strictly, as UTF-8 or in the encoding that the user gives.
+
+The encoding is never guessed, because a file of readings has few words, and a wrong guess would garble a name silently.
+"""
 
 from __future__ import annotations
 
 import codecs
-import re
+import contextlib
+import io
+from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from edgewater import limits
-from edgewater.errors import SettingsError, quote_value
+from edgewater.errors import SettingsError, StopError, quote_value
 
-from .code_page_detection import rank_decodings
 from .compression import FileType, open_decompressed, report_damage
 
-__all__ = ["EncodingCandidates", "detect_encoding"]
+__all__ = ["DEFAULT_ENCODING", "UndecodableTextError", "check_text", "give_same_text", "open_text"]
 
+DEFAULT_ENCODING = "utf-8"
 _CHUNK_BYTES = limits.MIB
-_BOMS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-_WORD = re.compile(rb"""(?<![^\x00-\x20,;"'0-9])[^\x00-\x20,;"'0-9]*[\x80-\xff][^\x00-\x20,;"'0-9]*""")
-_WORDS_MAX = 2000
-_AMBIGUITY_MARGINS = {"cp1252": 6, **dict.fromkeys(("gb18030", "big5", "shift_jis", "euc_kr", "euc_jp"), 20)}
-_DEFAULT_AMBIGUITY_MARGIN = 11
-"""The user is asked unless the second-best code page costs more than the best by this margin.
-
-The margin is highest for CJK code pages, where a word may have only two characters.
-"""
-_NOTE_MARGIN = 10
-"""Within this further margin the best code page is used, but the user gets a note about the alternatives."""
-_ANSWERS_MAX = 6
+_SAMPLE_MARGIN_BYTES = 40
 
 
-class EncodingCandidates(NamedTuple):
-    """The plausible code pages, best first, each with a sample word decoded in it."""
+class UndecodableTextError(StopError):
+    """A file has bytes that are not text in its encoding. `sample` has the part of the line around the first."""
 
-    words: dict[str, str]
-    is_ambiguous: bool
-    """Whether the user must choose."""
-
-
-def detect_encoding(path: Path, content: FileType, requested: str) -> tuple[str, EncodingCandidates | None]:
-    """Return the file's encoding and the plausible candidates, or None for those if only one encoding fits."""
-    if requested:
-        try:
-            b"".decode(requested)
-        except LookupError:
-            raise SettingsError(
-                f"there is no encoding {quote_value(requested)}; write it as utf-8, cp1252 or utf-16"
-            ) from None
-        return requested, None
-
-    valid = invalid = 0
-    words: dict[bytes, None] = {}
-    with open_decompressed(path, content) as file, report_damage(path):
-        chunk = file.read(_CHUNK_BYTES)
-        for bom, name in _BOMS:
-            if chunk.startswith(bom):
-                return name, None
-        if utf16 := _detect_utf16(chunk):
-            return utf16, None
-
-        # The whole file is read, because its first character outside ASCII may be on the last line.
-        rest = b""
-        while chunk:
-            if not chunk.isascii() or rest:
-                data = rest + chunk
-                # Cut at a line ending, so that no character is split between chunks.
-                cut = data.rfind(b"\n") + 1 or len(data)
-                data, rest = data[:cut], data[cut:]
-                good, bad = _count_utf8(data, words)
-                valid, invalid = valid + good, invalid + bad
-            chunk = file.read(_CHUNK_BYTES)
-        good, bad = _count_utf8(rest, words)
-    valid, invalid = valid + good, invalid + bad
-
-    # Tolerate a few damaged lines in a UTF-8 file.
-    if not invalid or valid > 4 * invalid:
-        return "utf-8", None
-    return _choose_code_page(list(words))
+    def __init__(self, path: Path, encoding: str, line: int, sample: bytes) -> None:
+        self.subject = f"{path}: line {line} is not valid {encoding}, so it is damaged or the file has another encoding"
+        self.sample = sample
+        super().__init__(f"{self.subject}; correct that line, or give the file's --encoding")
 
 
-def _detect_utf16(start: bytes) -> str:
-    """Return the UTF-16 variant of text without a BOM, in which every other byte is zero. Otherwise return ""."""
-    even, odd = start[0:4096:2].count(0), start[1:4096:2].count(0)
-    half = min(len(start), 4096) // 2
-    if half and max(even, odd) > 0.4 * half and min(even, odd) < 0.05 * half:
-        return "utf-16-le" if odd > even else "utf-16-be"
-    return ""
+@contextlib.contextmanager
+def open_text(path: Path, content: FileType, encoding: str) -> Iterator[io.TextIOWrapper]:
+    """Open the file as text, with its line endings preserved. An empty `encoding` means UTF-8.
 
-
-def _count_utf8(data: bytes, words: dict[bytes, None]) -> tuple[int, int]:
-    """Return counts of valid non-ASCII UTF-8 and of invalid bytes. If any byte is invalid, collect the words in
-    `words`.
+    Raises:
+        SettingsError: There is no such encoding.
+        UndecodableTextError: The block has read bytes that are not text.
     """
+    codec = _find_codec(encoding)
+    with open_decompressed(path, content) as file:
+        try:
+            yield io.TextIOWrapper(io.BufferedReader(file, _CHUNK_BYTES), codec, newline="")  # type: ignore[type-var]
+        except UnicodeError:
+            line, sample = _locate_error(path, content, codec)
+            raise UndecodableTextError(path, encoding or DEFAULT_ENCODING, line, sample) from None
+
+
+def check_text(path: Path, content: FileType, encoding: str) -> None:
+    """Decode the whole file, so that `open_text` raises its errors before any row is used."""
+    with open_text(path, content, encoding) as text, report_damage(path):
+        while text.read(_CHUNK_BYTES):
+            pass
+
+
+def give_same_text(path: Path, content: FileType, encodings: tuple[str, str], size: int) -> bool:
+    """Return True if both encodings give the same text for the first `size` decompressed bytes."""
+    decoders = [codecs.getincrementaldecoder(_find_codec(encoding))() for encoding in encodings]
+    with open_decompressed(path, content) as file, report_damage(path):
+        while chunk := file.read(min(size, _CHUNK_BYTES)):
+            size -= len(chunk)
+            try:
+                first, second = (decoder.decode(chunk).removeprefix("\ufeff") for decoder in decoders)
+            except UnicodeError:
+                return False
+            if first != second:
+                return False
+    return True
+
+
+def _find_codec(encoding: str) -> str:
     try:
-        data.decode()
-        return (0 if data.isascii() else len(_WORD.findall(data))), 0
-    except UnicodeDecodeError:
-        text = data.decode("utf-8", "surrogateescape")
-    for word in _WORD.findall(data):
-        if len(words) < _WORDS_MAX:
-            words[word] = None
-    lone = sum("\udc80" <= letter <= "\udcff" for letter in text)
-    return sum(letter > "\x7f" for letter in text) - lone, lone
+        # Unlike a lookup, this also refuses codecs that are not for text, such as hex.
+        "".encode(encoding or DEFAULT_ENCODING)
+    except (LookupError, ValueError):
+        raise SettingsError(
+            f"there is no encoding {quote_value(encoding)}; write it as utf-8, cp1252 or utf-16"
+        ) from None
+    name = codecs.lookup(encoding or DEFAULT_ENCODING).name
+    return "utf-8-sig" if name == "utf-8" else name
 
 
-def _choose_code_page(words: list[bytes]) -> tuple[str, EncodingCandidates | None]:
-    """Return the most likely code page for the words, and the candidates if others come close."""
-    decodings = rank_decodings(words)
-    if not decodings:
-        return "cp1252", None
+def _locate_error(path: Path, content: FileType, codec: str) -> tuple[int, bytes]:
+    """Return the number of the first line that cannot be decoded, and its bytes around the fault."""
+    decoder = codecs.getincrementaldecoder(codec)()
+    line_feeds = returns = 0
+    sample = b""
+    with open_decompressed(path, content) as file, report_damage(path):
+        is_last = False
+        while not is_last:
+            chunk = file.read(_CHUNK_BYTES)
+            is_last = not chunk
+            try:
+                text = decoder.decode(chunk, is_last)
+            except UnicodeDecodeError as error:
+                text = error.object[: error.start].decode(error.encoding, "replace")
+                sample = _cut_sample(error.object, error.start)
+                is_last = True
+            except UnicodeError:
+                # Before Python 3.13, utf-16 reports a missing byte order mark without a position.
+                return 1, _cut_sample(chunk, 0)
+            line_feeds += text.count("\n")
+            returns += text.count("\r")
+    return (line_feeds or returns) + 1, sample
 
-    best = decodings[0]
-    margin = _AMBIGUITY_MARGINS.get(best.page, _DEFAULT_AMBIGUITY_MARGIN)
-    runners_up = [other for other in decodings[1:] if other.strangeness - best.strangeness <= margin + _NOTE_MARGIN]
-    if not runners_up:
-        return best.page, None
 
-    candidates = [best, *runners_up][:_ANSWERS_MAX]
-    examples = {decoding.page: _first_differing_word(decoding.text, best.text) for decoding in candidates}
-    is_ambiguous = runners_up[0].strangeness - best.strangeness <= margin
-    return best.page, EncodingCandidates(examples, is_ambiguous)
-
-
-def _first_differing_word(text: str, other: str) -> str:
-    """Return the first word of `text` that differs from `other`, or its first word if none differs."""
-    pairs = zip(text.split(" "), other.split(" "), strict=False)
-    return next((word for word, same in pairs if word != same), text.split(" ", maxsplit=1)[0])
+def _cut_sample(data: bytes, position: int) -> bytes:
+    before = data[max(0, position - _SAMPLE_MARGIN_BYTES) : position].rpartition(b"\n")[2].rpartition(b"\r")[2]
+    after = data[position : position + _SAMPLE_MARGIN_BYTES].partition(b"\n")[0].partition(b"\r")[0]
+    return before + after

@@ -12,7 +12,8 @@ from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats.plan import CHUNK_ROWS
 
-from .compression import DAMAGED_FILE_ERRORS, FileType, open_text
+from .compression import DAMAGED_FILE_ERRORS, FileType
+from .encodings import open_text
 
 __all__ = ["KEYS_MAX", "JsonChunk", "json_chunks"]
 

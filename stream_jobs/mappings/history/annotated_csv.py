@@ -20,7 +20,7 @@ from typing import Any
 
 from edgewater.errors import DecodeError, StopError, quote_value
 from edgewater.protocol.time_units import datetime_to_us
-from stream_jobs.mappings.decoding.payloads import decode_text, to_json_float
+from stream_jobs.mappings.decoding.payloads import to_json_float
 
 from .messages import Message
 
@@ -152,7 +152,6 @@ def read_annotated_csv(lines: Iterable[str]) -> Iterator[Message]:
         else:
             text = ",".join(row)
             try:
-                decode_text(text.encode("utf-8", "surrogateescape"))
                 point, time_us = table.parse_row(row)
             except DecodeError as error:
                 yield Message(line, text, error=str(error))

@@ -116,6 +116,25 @@ def test_file_imported_in_the_browser_is_recognized_by_the_import_command(consol
     assert "all 50 rows are already imported, device attic" in again.stdout
 
 
+def test_console_asks_for_an_encoding_and_lets_the_answer_be_corrected(console: str, tmp_path: Path) -> None:
+    requires("chromium")
+    file = tmp_path / "cellar.csv"
+    file.write_text("time;Průtok\n2026-03-13T08:00Z;1,5\n", "cp1250")
+    field = "document.querySelector('input[name=encoding]')"
+    with Browser(tmp_path) as browser:
+        browser.open(f"{console}/import.html", width=1440, height=900)
+        browser.until("document.querySelector('#file') !== null")
+        chooser = browser.ask("Runtime.evaluate", expression="document.querySelector('#file')")["result"]["objectId"]
+        browser.ask("DOM.setFileInputFiles", objectId=chooser, files=[str(file)])
+        browser.until("document.querySelector('.ways')?.textContent.includes('time;Průtok')")
+        browser.value("document.querySelector('.ways button').click()")
+        browser.until(f"{field}?.value === 'cp1252' && document.body.textContent.includes('Prùtok')")
+        browser.value(f"{field}.value = 'cp1250'; {field}.dispatchEvent(new Event('change'))")
+        browser.until("document.body.textContent.includes('Průtok')")
+        assert "--encoding=cp1250" in browser.value("document.body.textContent")
+        assert browser.errors == []
+
+
 def test_console_reads_a_column_as_text_and_as_a_reading_again(console: str, tmp_path: Path) -> None:
     requires("chromium")
     file = tmp_path / "gate.txt"

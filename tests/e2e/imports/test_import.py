@@ -46,7 +46,7 @@ def up(tmp_path: Path) -> Iterator[RunningStack]:
 def write(path: Path, rows: range) -> Counter[Reading]:
     """Append CSV rows for five machines, with decimal commas, and return the expected readings."""
     expected: Counter[Reading] = Counter()
-    with path.open("a", encoding="cp1252") as file:
+    with path.open("a", encoding="utf-8") as file:
         if rows.start == 0:
             file.write("Zeit;Maschine;Füllstand;Druck\n")
         for number in rows:

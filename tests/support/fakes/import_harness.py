@@ -108,7 +108,7 @@ class ImportHarness:
                 options=FileOptions(**options),
                 project_zone=project_zone,
                 again=overlap == "again" and not importer.had_backlog,
-                source=source,
+                open_source=lambda _: source,
             )
             planned = importer.plan(request)
             if isinstance(planned, Question):

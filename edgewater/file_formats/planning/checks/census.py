@@ -15,7 +15,8 @@ from typing import NamedTuple, TextIO
 
 from edgewater import limits
 from edgewater.file_formats.plan import TableFormat
-from edgewater.file_formats.reading.compression import FileType, open_text
+from edgewater.file_formats.reading.compression import FileType
+from edgewater.file_formats.reading.encodings import open_text
 from edgewater.file_formats.reading.number_formats import cell_shape, is_number
 from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets
 

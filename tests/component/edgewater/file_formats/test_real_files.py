@@ -3,6 +3,7 @@
 import json
 from datetime import datetime
 
+import msgspec
 import pytest
 
 from edgewater.errors import StopError
@@ -10,6 +11,7 @@ from edgewater.file_formats import FileOptions, Plan, describe_plan, plan_file, 
 from tests.support.required import SHARED_INPUTS, requires
 
 EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - the expected times are UTC without saying so
+ENCODINGS = {"codepage-a.csv": "cp1252", "utf16-a.txt": "utf-16", "telegraf-utf16-blank-name.csv": "utf-16"}
 
 
 def samples():
@@ -34,6 +36,9 @@ def micros(text):
 def test_sample_file_gives_expected_readings_or_a_question(path, wanted):
     requires("shared-inputs")
     options = FileOptions(timezone=wanted.get("timezone", ""), device_column=wanted.get("device_column", ""))
+    if encoding := ENCODINGS.get(path.name):
+        assert f"--encoding {encoding}" in [answer.option for answer in plan_file(path, options).answers]
+        options = msgspec.structs.replace(options, encoding=encoding)
     try:
         plan = plan_file(path, options)
     except StopError as error:

@@ -221,7 +221,9 @@ class TestSpreadsheets:
         assert "'-1 floor" in text
         changed = text.replace(",", ";").replace("80.5", "81,5").replace("MAR-7;", "MAR-7;Mühle", 1)
         file.write_bytes(changed.encode("cp1252"))
-        assert devices("import", file) == (0, "2 of 2 devices changed\n")
+        status, output = devices("import", file)
+        assert (status, "--encoding cp1252" in output) == (1, True)
+        assert devices("import", file, "--encoding", "cp1252") == (0, "2 of 2 devices changed\n")
         assert devices("show", "pump-7")[1].splitlines() == ["name=-1 floor", "temperature.high=81.5"]
         assert devices("show", "MAR-7")[1] == "name=Mühle\n"
 

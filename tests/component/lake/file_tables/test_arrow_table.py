@@ -29,13 +29,21 @@ def read(tmp_path):
         "site,limit\nMühle,74.5\n",
         "\ufeffsep=;\r\nsite;limit\r\nMühle;74,5\r\n;\r\n",
         'site, limit,\r"Mühle", "74,5",',
-        "Our sites;\n\nsite;limit\nMühle;74,5\n".encode("cp1252"),
+        "Our sites;\n\nsite;limit\nMühle;74,5\n",
         "# by hand\nsite|limit\nMühle|74.5\n",
-        gzip.compress("site\tlimit\nMühle\t74,5\n".encode("utf-16"), mtime=0),
+        gzip.compress("site\tlimit\nMühle\t74,5\n".encode(), mtime=0),
     ],
 )
-def test_dialects_encodings_and_compression_give_the_same_table(read, content):
+def test_dialects_and_compression_give_the_same_table(read, content):
     assert read(content)[0] == {"site": ["Mühle"], "limit": [74.5]}
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+def test_file_that_is_not_utf_8_needs_its_encoding(read, encoding):
+    content = "site;limit\nMühle;74,5\n".encode(encoding)
+    with pytest.raises(RejectError, match=f"--encoding {encoding}"):
+        read(content)
+    assert read(content, encoding=encoding)[0] == {"site": ["Mühle"], "limit": [74.5]}
 
 
 @pytest.mark.parametrize(
@@ -106,7 +114,7 @@ def test_other_columns_or_the_option_decide_an_unclear_separator(read):
         ("a,a\n1,2\n", "'a' is there twice"),
         ('{"a": 1, "b": 2}\n', "is JSON"),
         ("\n\n", "no column has a name"),
-        (b"\xef\xbb\xbfa,b\nx,\xff\n", ":2: it has bytes that are not text"),
+        (b"\xef\xbb\xbfa,b\nx,\xff\n", "line 2 is not valid utf-8"),
     ],
 )
 def test_file_that_would_be_misread_is_refused_with_the_cause(read, content, reason):

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from edgewater.errors import SettingsError
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.definition.config import load_mappings, parse_mappings
 from stream_jobs.mappings.learning.inference import SampledMessage, propose_mappings
@@ -21,9 +22,17 @@ RECEIVED_US = 1_790_000_000_000_000
 
 
 @pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")) or [""])
-def test_real_mapping_gives_the_expected_readings(name: str) -> None:
+def test_real_mapping_gives_the_expected_readings(name: str, tmp_path: Path) -> None:
     requires("shared-inputs")
-    decoder = MessageDecoder(load_mappings(SHARED_INPUTS / "files" / f"{name}.toml")[0], 65536)
+    settings = SHARED_INPUTS / "files" / f"{name}.toml"
+    if name == "map-codepage-a":
+        with pytest.raises(SettingsError, match=r"map-codepage-a\.toml:1: this is not UTF-8"):
+            load_mappings(settings)
+        text = settings.read_text("cp1252")
+        settings = tmp_path / settings.name
+        settings.write_text(text, "utf-8")
+
+    decoder = MessageDecoder(load_mappings(settings)[0], 65536)
     found, devices = [], set()
     for line in (SHARED_INPUTS / "files" / f"{name}.txt").read_text("utf-8").splitlines():
         topic, _, payload = line.partition(" ")

@@ -107,7 +107,16 @@ def test_missing_oversized_or_misnamed_file_is_rejected(tmp_path: Path) -> None:
 QUERY = "-- Hot rooms\r\nSELECT value FROM readings WHERE name = 'Küche' AND value > 20; -- in °C\r\n"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize(("encoding", "line"), [("utf-16", 1), ("cp1252", 2)])
+def test_sql_file_that_is_not_utf_8_is_refused_with_its_line(tmp_path: Path, encoding: str, line: int) -> None:
+    (file := tmp_path / "hot.sql").write_bytes("SELECT *\nFROM readings WHERE name = 'Küche'".encode(encoding))
+    with pytest.raises(StopError, match=rf"hot\.sql:{line}: this is not UTF-8"):
+        load_job(file)
+    with pytest.raises(StopError, match=rf"hot\.sql:{line}: this is not UTF-8"):
+        Job("other").sql("hot", file)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_sql_file_is_loaded_as_a_job_named_after_it(tmp_path: Path, encoding: str) -> None:
     (file := tmp_path / "Hot.SQL").write_bytes(QUERY.encode(encoding))
     (job := Job("other")).sql("hot", file)

@@ -78,7 +78,7 @@ def test_export_gives_the_rows_of_the_live_messages(harness, kind, mapping, seed
         )
     export = "# DDL\nCREATE DATABASE home WITH NAME autogen\n# DML\n" + "\n".join(lines)
     contents = {"lines": export, "gzip": gzip.compress(export.encode()), "utf-16": export.encode("utf-16")}
-    counts = run(harness, contents.get(kind, "".join(tables)), mapping)
+    counts = run(harness, contents.get(kind, "".join(tables)), mapping, encoding="utf-16" if kind == "utf-16" else "")
 
     (live,) = load_mappings(harness.directory / "edgewater.toml")
     items = MessageDecoder(live, 65_536).decode(live.topic.replace("#", "x"), "\n".join(lines).encode(), 0)
@@ -196,7 +196,6 @@ ROW = ",,0,2026-01-01T00:00:00Z,1,f,m,a\n"
         ('r/a {"at": 5}\n', JSON + 'stream = "events"\ncolumns = { at = "int64" }\n', "only readings"),
         (HEADER + ROW + "\n,error,reference\n,out of memory,\n", INFLUX, "incomplete.*out of memory"),
         (HEADER.replace("_field", "x") + ROW, INFLUX, "lacks _field"),
-        ((HEADER + ROW.replace(",a", ",Küche")).encode("cp1252"), INFLUX, "line 2: .*not UTF-8"),
         (HEADER + ROW + ',,0,"open\n', INFLUX, "line 3 is not valid CSV"),
     ],
 )
@@ -205,6 +204,15 @@ def test_refused_file_writes_nothing(harness, content, mapping, reason):
         run(harness, content, mapping)
     assert not harness.list_imports()
     assert not harness.rows() + harness.dead_letters()
+
+
+def test_file_that_is_not_utf_8_gets_the_question_before_any_row(harness):
+    recording = f'r/a {{"at":{AT_S},"v":1}}\nr/a {{"at":{AT_S + 1},"Tür":2}}\n'.encode("cp1252")
+    assert "line 2 is not valid utf-8" in run(harness, recording, JSON).subject
+    assert not harness.rows() + harness.dead_letters()
+
+    run(harness, recording, JSON, encoding="cp1252")
+    assert {name for _, name, _, _ in harness.rows()} == {"v", "Tür"}
 
 
 def test_recording_is_read_by_every_filter_of_a_list(harness):

@@ -51,7 +51,7 @@ def test_unclosed_quote_rejects_only_its_own_line(tmp_path: Path) -> None:
 
 def test_each_kind_of_malformed_row_is_rejected_with_its_own_reason(tmp_path: Path) -> None:
     body = b"1,2\n" * 20
-    file, _ = open_replay_file(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,\xff\n1,"a"b\n"1,2\n3,4\n')
+    file, _ = open_replay_file(tmp_path, b"t,a\n" + body + b'1\n1,2,3\n1,\x002\n1,?!\n1,"a"b\n"1,2\n3,4\n')
     assert [row for row in values(file) if row[0] > 21] == [(28, 3, [4])]
     for line, part in {22: "1 cell;", 23: "3 cells; the header has 2", 24: "a: ", 25: "a: ", 26: "a: "}.items():
         assert part in reasons(file)[line]
@@ -142,12 +142,17 @@ def test_parquet_positions_are_row_counts(tmp_path: Path) -> None:
     assert file.line_at(450) == 450
 
 
+def test_utf_16_is_refused_under_each_of_its_names(tmp_path: Path) -> None:
+    with pytest.raises(StopError, match="iconv -f UTF-16 "):
+        open_replay_file(tmp_path, "t,a\n1,2\n".encode("utf-16"), encoding="UTF16")
+
+
 @pytest.mark.parametrize(
     ("name", "content", "part"),
     [
         ("empty.csv", b"", "is empty"),
         ("blank.csv", b"\n \n\n", "no table"),
-        ("utf16.csv", "t,a\n1,2\n".encode("utf-16"), "iconv"),
+        ("utf16.csv", "t,a\n1,2\n".encode("utf-16"), "--encoding utf-16"),
         ("packed.csv", b"\x1f\x8b\x08\0", "is damaged"),
         ("broken.parquet", b"PAR1....PAR1", "is damaged"),
         ("array.jsonl", b'[{"t": 1, "a": 2}]\n', "jq -c"),

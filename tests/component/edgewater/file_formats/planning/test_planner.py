@@ -132,28 +132,7 @@ def test_spreadsheet_days_with_few_digits_round_to_whole_seconds(saved):
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252", "latin-1"])
 def test_non_ascii_names_survive_each_encoding(saved, encoding):
     path = saved("Zeit;Wärme\n2024-03-13 08:00;21,5\n", encoding)
-    assert read(path)[1] == [("03-13 08:00", "Wärme", 21.5)]
-
-
-def test_value_ending_in_a_truncated_character_is_not_a_number(saved):
-    """The truncated value could have been 3 or 3.5."""
-    text = "time,v\n2024-03-13 08:00,1\n2024-03-13 08:01,2\n2024-03-13 08:02,3\n"
-    found = read(saved(text.encode("utf-16")[:-1]))
-    assert found[1] == [("03-13 08:00", "v", 1), ("03-13 08:01", "v", 2), ("03-13 08:02", "v", "3\ufffd")]
-
-
-@pytest.mark.parametrize(
-    ("encoding", "name"),
-    [
-        ("cp1251", "Температура"), ("koi8-r", "Температура"), ("cp850", "Größe"), ("cp1253", "Θερμοκρασία"),
-        ("mac_roman", "T (°C)"), ("cp850", "T (°F)"), ("cp1250", "Průtok"), ("cp1250", "Hőmérséklet"),
-        ("cp1250", "Wilgotność"), ("cp1250", "Výkon"), ("cp1254", "S\u0131cakl\u0131k"), ("cp1252", "Pièce"),
-        ("cp1250", "Příkon"), ("cp1254", "I\u015f\u0131k"), ("cp1253", "Πίεση"),
-        ("cp1252", "Strøm"), ("cp1252", "Umidità"), ("cp1252", "m³/h"), ("shift_jis", "温度"),
-    ],
-)  # fmt: skip
-def test_legacy_code_page_is_detected_from_the_text(saved, encoding, name):
-    assert read(saved(f"time;{name}\n2024-03-13 08:00;21,5\n", encoding))[1] == [("03-13 08:00", name, 21.5)]
+    assert read(path, encoding=encoding)[1] == [("03-13 08:00", "Wärme", 21.5)]
 
 
 def by_arrow(codec):
@@ -265,10 +244,6 @@ def three_days(name, count):
         ("clock,v\n08:00,1\n08:15,2\n", ["--start DATE"]),
         ("elapsed_s;v\n0;1\n0.5;2\n", ["--start TIME"]),
         (
-            "time;Drėgmė\n2024-03-13;1\n".encode("cp1257"),
-            ["--encoding cp1257", "--encoding latin-1"],
-        ),
-        (
             "Von;Bis;v\n2024-03-13 08:00;2024-03-13 08:15;1\n2024-03-13 08:15;2024-03-13 08:30;1\n",
             ["--time Von", "--time Bis"],
         ),
@@ -285,7 +260,7 @@ def three_days(name, count):
     ],
 )
 def test_ambiguous_file_gives_a_question_whose_answers_give_different_plans(saved, text, options):
-    path = saved(text, "latin-1")
+    path = saved(text)
     question = plan_file(path)
     assert isinstance(question, Question)
     assert [answer.option for answer in question.answers] == options
@@ -384,7 +359,7 @@ def test_invalid_timestamp_rejects_only_its_row(saved):
 
 def test_explicit_options_from_a_plan_give_the_same_readings(saved):
     path = saved("Datum;Uhrzeit;Raum;Wärme\n13.03.2024;08:00;Küche;21,5\n13.03.2024;08:15;Bad;22\n", "cp1252")
-    plan, rows = read(path, device_column="Raum", timezone="Europe/Berlin")
+    plan, rows = read(path, device_column="Raum", timezone="Europe/Berlin", encoding="cp1252")
     words = plan_to_arguments(plan)
     options = {}
     for name, value in zip(words[::2], words[1::2], strict=True):
@@ -425,7 +400,7 @@ def test_long_cell_is_processed_in_linear_time(saved):
     """With quadratic time this test would hit its timeout."""
     picture = "iVBORwKGgo" * 6_000
     lines = [f"2024-03-13 08:{minute},caf\u00e9,{picture},{minute}\n" for minute in (10, 20)]
-    rows = read(saved("".join(["time,note,picture,v\n", *lines]), encoding="latin-1"))[1]
+    rows = read(saved("".join(["time,note,picture,v\n", *lines])))[1]
     assert {10.0, 20.0} < {value for *_, value in rows}
 
 

@@ -73,11 +73,12 @@ def test_preview_shows_raw_and_imported_values_and_unreadable_lines(page: TestCl
 
 def test_preview_of_line_protocol_lists_its_readings_and_unreadable_lines(tmp_path: Path) -> None:
     path = tmp_path / "dump.lp"
-    path.write_bytes(b"air,room=lab temp=20.5 1767225600000000000\nair,room=K\xfcche temp=1 1767225600000000000\n")
-    preview = build_preview(path, FileOptions(), tmp_path)
+    path.write_bytes(b"air,room=lab temp=20.5 1767225600000000000\nair,room=K\xfcche temp=? 1767225600000000000\n")
+    assert build_preview(path, FileOptions(), tmp_path)["question"]["subject"].startswith("line 2 is not valid utf-8")
+    preview = build_preview(path, FileOptions(encoding="cp1252"), tmp_path)
     assert [(column["name"], column["lands"]) for column in preview["columns"]] == [("air.lab.temp", 20.5)]
     assert (preview["device"], preview["first_at"]) == ("dump", 1767225600)
-    assert preview["unreadable"]["lines"][0]["text"].startswith("air,room=K\\udcfcche")
+    assert preview["unreadable"]["lines"][0]["text"].startswith("air,room=Küche")
 
 
 def test_device_column_option_updates_the_preview_and_the_command(page: TestClient) -> None:

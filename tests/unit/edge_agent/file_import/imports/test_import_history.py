@@ -151,44 +151,23 @@ def read_rooms(harness: ImportHarness) -> list[str]:
     return [value for _, name, _, value in sorted(harness.rows().elements()) if name == "note"]
 
 
-@pytest.mark.parametrize(
-    ("encoding", "rooms"),
-    [
-        ("cp1252", ["Küche", "Hall", "Büro"]),
-        ("cp1250", ["Łazienka", "Hall", "Půda"]),
-        ("koi8_r", ["Теплица", "Hall", "Кухня"]),
-        # The first row is also valid in cp1252, so remembering the first guess would misread the second.
-        ("cp1250", ["Büro", "Győr", "Łódź"]),
-    ],
-)
-def test_growing_file_keeps_its_encoding_and_its_import(
-    harness: ImportHarness, encoding: str, rooms: list[str]
-) -> None:
-    for room in rooms:
-        run(harness, append_room(harness, room, encoding))
-
-    assert read_rooms(harness) == rooms
-    assert len(harness.list_imports()) == 1
-
-
 def test_answer_about_the_encoding_of_appended_rows_is_remembered(harness: ImportHarness) -> None:
-    run(harness, append_room(harness, "Küche", "cp1252"))
-    path = append_room(harness, "Hall ½", "cp1252")
-    assert "--encoding cp1252" in ask(harness, path)[1]
+    run(harness, append_room(harness, "Hall", "cp1250"))
+    path = append_room(harness, "Łazienka", "cp1250")
+    assert "--encoding cp1250" in ask(harness, path)[1]
+    assert read_rooms(harness) == ["Hall"]
 
-    run(harness, path, encoding="cp1252")
-    run(harness, append_room(harness, "Hall", "cp1252"))
-    assert read_rooms(harness) == ["Küche", "Hall ½", "Hall"]
+    run(harness, path, encoding="cp1250")
+    run(harness, append_room(harness, "Půda", "cp1250"))
+    assert read_rooms(harness) == ["Hall", "Łazienka", "Půda"]
     assert len(harness.list_imports()) == 1
 
 
-def test_import_keeps_its_encoding_when_appended_rows_suggest_another(harness: ImportHarness) -> None:
-    run(harness, append_room(harness, "Küche", "cp1252"))
-    path = append_room(harness, "Теплица Температура Влажность", "cp1251")
-    subject, answers = ask(harness, path)
-    assert "the encoding was 'cp1252' and is now 'cp1251'" in subject
-    assert (answers, read_rooms(harness)) == (["--replace", "--again"], ["Küche"])
-
+def test_encoding_that_changes_imported_texts_corrects_the_import(harness: ImportHarness) -> None:
+    path = append_room(harness, "Půda", "cp1250")
     run(harness, path, encoding="cp1252")
-    assert read_rooms(harness) == ["Küche", "Теплица Температура Влажность".encode("cp1251").decode("cp1252")]
-    assert len(harness.list_imports()) == 1
+    assert ask(harness, path, encoding="cp1250")[1] == ["--replace", "--again"]
+
+    harness.run_import(path, "replace", encoding="cp1250")
+    run(harness, append_room(harness, "Łazienka", "cp1250"))
+    assert read_rooms(harness) == ["Půda", "Łazienka"]

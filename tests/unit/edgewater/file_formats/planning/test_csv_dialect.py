@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from edgewater.file_formats import Plan, plan_file, read_batches
+from edgewater.file_formats import FileOptions, Plan, plan_file, read_batches
 
 START = datetime(2024, 2, 27, 22, 15)  # noqa: DTZ001 - the files say no zone, which is UTC
 DATES = (
@@ -39,16 +39,17 @@ def written(seed):
         writer.writerow([when.strftime(form), cell, at])
         readings += [] if value is None else [(when, "Wärme", value)]
         readings.append((when, "count", float(at)))
-    data = text.getvalue().encode(draw.choice(("utf-8", "utf-8-sig", "utf-16", "cp1252")))
-    return (gzip.compress(data) if draw.random() < 0.2 else data), readings
+    encoding = draw.choice(("utf-8", "utf-8-sig", "utf-16", "cp1252"))
+    data = text.getvalue().encode(encoding)
+    return (gzip.compress(data) if draw.random() < 0.2 else data), encoding, readings
 
 
 @pytest.mark.parametrize("seed", range(40))
 def test_table_reads_back_unchanged_in_every_dialect(tmp_path, seed):
-    data, readings = written(seed)
+    data, encoding, readings = written(seed)
     path = tmp_path / "file"
     path.write_bytes(data)
-    plan = plan_file(path)
+    plan = plan_file(path, FileOptions(encoding="" if encoding.startswith("utf-8") else encoding))
     assert isinstance(plan, Plan), plan.text()
     found = []
     for batch in read_batches(plan, path):
