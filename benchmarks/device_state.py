@@ -44,7 +44,7 @@ from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
 from edgewater_server.ca.authority import ANY_DEVICE, CertificateAuthority
 from edgewater_server.ca.x509 import generate_key
-from edgewater_server.console.devices.device_list import DeviceListCache
+from edgewater_server.console.device_data.device_list import DeviceListCache
 from edgewater_server.status.device_stats import collect_all_devices, collect_device_stats, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.commits import open_commits

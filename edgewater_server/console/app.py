@@ -64,7 +64,7 @@ from edgewater.status.services import AlarmsStatus, GatewayStatus
 from edgewater.system.time_zones import check_timezone
 from edgewater_server.console.access.security_middleware import SecurityMiddleware, allow_images_from
 from edgewater_server.console.dashboards.errors import UnknownDashboardError
-from edgewater_server.console.devices.device_list import DeviceListCache
+from edgewater_server.console.device_data.device_list import DeviceListCache
 from edgewater_server.console.imports.import_api import ImportManager
 from edgewater_server.console.monitoring.monitoring_api import build_monitoring_routes
 from edgewater_server.console.monitoring.overview import list_jobs

@@ -12,9 +12,10 @@ from pathlib import Path
 from edgewater.errors import RejectError, SettingsError
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.container import is_container
-from edgewater_server.console.addresses import format_password_command
 from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import FILE, set_password
+
+from .addresses import format_password_command
 
 __all__ = ["create_first_user"]
 

@@ -21,8 +21,8 @@ from edgewater_server.ca.authority import validate_hosts
 from edgewater_server.ca.local_certificates import CertificateFolders
 from edgewater_server.ca.machine_addresses import machine_names
 from edgewater_server.ca.stack_ca import open_stack_ca
-from edgewater_server.console.addresses import list_reachable_addresses
 
+from .addresses import list_reachable_addresses
 from .security_middleware import LOOPBACK_NAMES
 
 __all__ = ["RemoteAccess"]

@@ -51,7 +51,7 @@ class VisibleDevices:
 def list_stored_devices(snapshot: InternalSnapshot) -> set[str]:
     """Return the devices that have history."""
     from edgewater_server.alarms.evaluation.value_sources import is_stream
-    from edgewater_server.console.devices.stored_devices import list_devices_with_readings
+    from edgewater_server.console.device_data.stored_devices import list_devices_with_readings
 
     devices = list_devices_with_readings(snapshot)
     for table in snapshot.tables:

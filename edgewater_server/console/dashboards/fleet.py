@@ -12,8 +12,8 @@ from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater.protocol.names import label_device
-from edgewater_server.console.devices.device_history import parse_limit
-from edgewater_server.console.devices.stored_devices import list_devices_with_readings
+from edgewater_server.console.device_data.device_history import parse_limit
+from edgewater_server.console.device_data.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import (
     CounterRestarts,

@@ -22,7 +22,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import UNSET_CLOCK
 from edgewater.text.suggestions import find_closest_name
-from edgewater_server.console.devices.stream_columns import POSITION_COLUMNS
+from edgewater_server.console.device_data.stream_columns import POSITION_COLUMNS
 from edgewater_server.console.reading_kinds.periods import format_time
 from edgewater_server.network_sql import MEMORY_BYTES
 from lake.query.engine import QueryLimits

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from edgewater.errors import RejectError, quote_value
-from edgewater_server.console.devices.device_history import round_range
+from edgewater_server.console.device_data.device_history import round_range
 from edgewater_server.network_sql import MEMORY_BYTES, TIMEOUT_S
 from lake.devices.selector import ALL
 from lake.query.engine import QueryLimits

@@ -23,7 +23,12 @@ from edgewater.errors import EdgewaterError, RejectError
 from edgewater.protocol.streams import MINUTES, READINGS_TEXT
 from edgewater_server.alarms.tracking.table import ALARMS, remove_start_time
 from edgewater_server.console.access.middleware import conceal_error
-from edgewater_server.console.devices.device_history import choose_step, explain_expired_range, query_lines, round_range
+from edgewater_server.console.device_data.device_history import (
+    choose_step,
+    explain_expired_range,
+    query_lines,
+    round_range,
+)
 from edgewater_server.console.monitoring.delays import Delay
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from edgewater.protocol.streams import READINGS_TEXT
-from edgewater_server.console.devices.device_history import finite_or_none
+from edgewater_server.console.device_data.device_history import finite_or_none
 from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -1,1 +1,1 @@
-"""The data of the device list and of a device's page."""
+"""The routes of the device list, a device's page and the page Charts, and their downloads."""

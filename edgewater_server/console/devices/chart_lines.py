@@ -16,6 +16,7 @@ from edgewater.protocol.names import decode_device_name, label_device
 from edgewater_server.console.dashboards.document import LINES_MAX
 from edgewater_server.console.dashboards.fleet import Fleet
 from edgewater_server.console.dashboards.selection import Selection
+from edgewater_server.console.device_data.device_history import POINTS_MAX, choose_step, query_series, round_range
 from edgewater_server.console.query_params import get_number_param
 from edgewater_server.console.reading_kinds.macro_input import Reading, Series
 from edgewater_server.console.reading_kinds.periods import Period
@@ -26,8 +27,6 @@ from lake.devices.registry import make_metadata_lookup, read_registry
 from lake.devices.selector import Selector
 from lake.devices.state_colours import get_state_colours
 from lake.snapshots.internal_snapshot import InternalSnapshot
-
-from .device_history import POINTS_MAX, choose_step, query_series, round_range
 
 __all__ = ["ChartGrid", "describe_selection", "parse_grid", "parse_lines", "query_device_lines"]
 

@@ -25,6 +25,9 @@ from edgewater_server.console.dashboards.job_download import JobDownload
 from edgewater_server.console.dashboards.sharing import is_shared, reduce_dashboard
 from edgewater_server.console.dashboards.store import DashboardCache, get_dashboard
 from edgewater_server.console.dashboards.view import parse_view
+from edgewater_server.console.device_data.device_history import explain_expired_range, round_range
+from edgewater_server.console.device_data.stored_devices import list_devices_with_readings
+from edgewater_server.console.device_data.stream_columns import list_streams
 from edgewater_server.console.sql.download_file import (
     CSV_MEDIA_TYPE,
     Download,
@@ -41,10 +44,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .chart_download import query_chart_table, write_table
 from .chart_lines import parse_grid, parse_lines
-from .device_history import explain_expired_range, round_range
 from .download_queries import DownloadRange, build_readings_query, build_stream_query
-from .stored_devices import list_devices_with_readings
-from .stream_columns import list_streams
 
 __all__ = ["ReadingDownloads"]
 

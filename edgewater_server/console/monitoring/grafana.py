@@ -75,7 +75,7 @@ def build_chart_rows(
     snapshot: InternalSnapshot, devices: Sequence[str], start_s: float, end_s: float, points: int, names: Sequence[str]
 ) -> list[dict[str, Any]]:
     """Return the chart points of the devices in time order. A row without values marks the start of each gap."""
-    from edgewater_server.console.devices.device_history import query_series
+    from edgewater_server.console.device_data.device_history import query_series
 
     if not devices:
         raise RejectError("the parameter device= is missing")

@@ -30,7 +30,7 @@ from starlette.routing import Route
 
 from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
-from edgewater_server.console.devices.device_list import DeviceListCache
+from edgewater_server.console.device_data.device_list import DeviceListCache
 from edgewater_server.console.query_params import get_number_param
 from edgewater_server.status.device_stats import collect_all_devices
 from edgewater_server.status.reader import observe_stack

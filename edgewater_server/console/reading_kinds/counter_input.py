@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from edgewater_server.console.devices.local_days import LocalDays
+from edgewater_server.console.device_data.local_days import LocalDays
 from lake.derived.hours_definition import find_minutes_cutoff
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal

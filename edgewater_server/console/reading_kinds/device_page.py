@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from edgewater_server.console.devices.device_history import READINGS_MAX, choose_step, query_last_values, round_range
-from edgewater_server.console.devices.stream_columns import describe_column
+from edgewater_server.console.device_data.device_history import (
+    READINGS_MAX,
+    choose_step,
+    query_last_values,
+    round_range,
+)
+from edgewater_server.console.device_data.stream_columns import describe_column
 from lake.devices.reading_settings import ReadingKind, get_counter_restarts, get_reading_kind
 from lake.devices.state_colours import get_state_colours
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from edgewater.errors import RejectError
-from edgewater_server.console.devices.device_history import MEMORY_BYTES, TIMEOUT_S
+from edgewater_server.console.device_data.device_history import MEMORY_BYTES, TIMEOUT_S
 from lake.query.errors import QueryTimeoutError
 from lake.snapshots.internal_snapshot import InternalSnapshot
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import Any
 
 from edgewater.protocol.streams import MINUTES, READINGS_TEXT
-from edgewater_server.console.devices.device_history import finite_or_none
+from edgewater_server.console.device_data.device_history import finite_or_none
 from lake.query.macros.series_spans import is_unavailable
 from lake.snapshots.internal_snapshot import InternalSnapshot
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from edgewater_server.console.devices.device_history import finite_or_none
+from edgewater_server.console.device_data.device_history import finite_or_none
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .macro_input import Reading, Series, select_state_rows

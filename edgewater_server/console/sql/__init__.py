@@ -1,1 +1,1 @@
-"""Run users' SQL: from the SQL page, from a remote lake, and through the PostgreSQL port."""
+"""Run users' SQL: from the SQL page, and from a remote lake."""

@@ -15,8 +15,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from deltalake import DeltaTable
 
-from edgewater_server.console.devices.device_history import query_last_values, query_series
-from edgewater_server.console.devices.latest_values import TEXT_CHARACTERS_MAX, query_latest_values
+from edgewater_server.console.device_data.device_history import query_last_values, query_series
+from edgewater_server.console.device_data.latest_values import TEXT_CHARACTERS_MAX, query_latest_values
 from lake import Snapshot
 from lake.devices.last_seen import list_seen_devices
 from lake.query.engine import run_query
@@ -200,7 +200,7 @@ def _check_latest_values(snapshot: InternalSnapshot, reference: Reference) -> It
         WHERE unset_clock IS NULL AND ts IS NOT NULL AND (value IS NULL OR isfinite(value))"""
     yield from _compare("latest_values", read(), reference, sql)
     # Of a large lake only the newest files are read. Values may then be missing, but none may be outdated.
-    with mock.patch("edgewater_server.console.devices.latest_values.ROWS_READ_MAX", 1):
+    with mock.patch("edgewater_server.console.device_data.latest_values.ROWS_READ_MAX", 1):
         if outdated := set(read()) - set(reference.query(sql).rows):
             yield f"latest_values of the newest files: {outdated!r:.300} are not the latest"
 

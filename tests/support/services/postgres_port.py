@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import lake
+from edgewater_server.console import postgres_port
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.remote_access import RemoteAccess
-from edgewater_server.console.sql import postgres_port
 from edgewater_server.console_users import ConsoleUsers, set_password
 from edgewater_server.listener import open_listener
 from lake.snapshot import unwrap_snapshot

@@ -22,7 +22,7 @@ from edgewater.errors import StopError
 from edgewater.status.ingest import BridgeStatus, DevicesStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.devices import device_list
+from edgewater_server.console.device_data import device_list
 from edgewater_server.console.monitoring.overview import list_problems
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.pages import PAGES

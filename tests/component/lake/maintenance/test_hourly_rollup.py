@@ -18,7 +18,7 @@ import lake
 from edgewater.errors import RejectError
 from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.clock import ManualClock
-from edgewater_server.console.devices.device_history import query_series
+from edgewater_server.console.device_data.device_history import query_series
 from lake.commits import open_commits
 from lake.derived import evaluation
 from lake.devices.erasure import erase_device

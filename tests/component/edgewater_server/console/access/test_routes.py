@@ -28,7 +28,7 @@ from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.routes import LIMITED_PAGES, ROUTES, Audience
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import fleet_summary, pacing, panels
-from edgewater_server.console.devices import device_list
+from edgewater_server.console.device_data import device_list
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console_users import ConsoleUsers, set_password
 from lake.commits import open_commits

@@ -17,8 +17,8 @@ import lake
 from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.device_data.stream_columns import query_stream_columns
 from edgewater_server.console.devices import download_queries
-from edgewater_server.console.devices.stream_columns import query_stream_columns
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console_users import ConsoleUsers, set_password
 from lake.commits import open_commits

@@ -117,7 +117,7 @@ def test_missing_values_produce_a_null_row_that_breaks_the_line(monkeypatch: pyt
         one = {"name": "a", "at": [0, 20, 40, 200, 220], "count": [2] * 5, "sum": [3.0] * 4 + [None], "min": [1.0] * 5}
         return {"step": 10, "readings": [{**one, "max": [2.0] * 5}]}
 
-    monkeypatch.setattr("edgewater_server.console.devices.device_history.query_series", series)
+    monkeypatch.setattr("edgewater_server.console.device_data.device_history.query_series", series)
     rows = build_chart_rows(None, ["d"], 0, 300, 30, [])  # type: ignore[arg-type]
     assert [(row["time"], row["mean"]) for row in rows] == [
         (0, 1.5), (20_000, 1.5), (40_000, 1.5), (50_000, None), (200_000, 1.5), (220_000, None),

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pyarrow as pa
 
-from edgewater_server.console.devices.stream_columns import list_streams, query_stream_columns
+from edgewater_server.console.device_data.stream_columns import list_streams, query_stream_columns
 from lake.commits import open_commits
 
 START_S = 1_772_323_200  # 2026-03-01 00:00 UTC

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from edgewater.system.network.listen_addresses import client_host
 from edgewater_server.ca.machine_addresses import machine_addresses
-from edgewater_server.console.access.proxy import PublicUrl
 from edgewater_server.console_users import NO_USERS_LEFT, has_had_users, has_users
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
+
+from .proxy import PublicUrl
 
 __all__ = [
     "format_closed_line",

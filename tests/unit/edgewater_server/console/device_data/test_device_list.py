@@ -13,8 +13,8 @@ from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.app import ConsoleApp
-from edgewater_server.console.devices import device_list
-from edgewater_server.console.devices.latest_values import TEXT_CHARACTERS_MAX
+from edgewater_server.console.device_data import device_list
+from edgewater_server.console.device_data.latest_values import TEXT_CHARACTERS_MAX
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
