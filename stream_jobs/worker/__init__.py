@@ -5,7 +5,7 @@
     positions/   restores the offset and the deduplication state of each assigned partition
     rows/        deduplicates and decodes the records, and runs the job's steps
     writing/     commits the rows together with the partitions' positions, and makes them visible to readers
-    reporting/   the figures and warnings of the status
+    reporting/   the figures and warnings from which `status.py` builds the status
 
 Faust handles group membership, partition assignment and fetching. Everything else is independent of Faust, and is
 tested on lists of records.

@@ -16,9 +16,9 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.reporting.loss_reports import UnknownGapRecorder, find_log_break
-from stream_jobs.worker.writing.micro_batch_commit import LakeView
 
+from .lake_view import LakeView
+from .loss_reports import UnknownGapRecorder, find_log_break
 from .removed_steps import has_steps
 from .resume_position import (
     AssignedPartition,

@@ -22,8 +22,8 @@ from stream_jobs.jobs.step_coverage import COVERAGE, Coverage, LogPoint, apply_e
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from stream_jobs.worker.writing.micro_batch_commit import LakeView
 
+    from .lake_view import LakeView
     from .resume_position import LogView
 
 __all__ = ["has_steps", "list_jobs_without_steps", "record_removed_steps"]

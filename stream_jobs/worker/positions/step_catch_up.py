@@ -37,9 +37,10 @@ from stream_jobs.jobs.step_coverage import (
 )
 from stream_jobs.kafka_client import record_crc32
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, estimate_memory_bytes
-from stream_jobs.worker.writing.micro_batch_commit import LakeView, build_position_updates
-from stream_jobs.worker.writing.micro_batch_size import MicroBatchSize
+from stream_jobs.worker.rows.micro_batch_size import MicroBatchSize
 
+from .lake_view import LakeView
+from .position_updates import build_position_updates
 from .resume_position import (
     AssignedPartition,
     LogView,

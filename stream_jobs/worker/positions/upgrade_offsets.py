@@ -15,36 +15,20 @@ that, so no named job may be upgraded later than the default job.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from edgewater.errors import RejectError
-from edgewater.protocol.child_batches import is_child_batch
-from edgewater.protocol.columns import ARRAY_TYPECODES
-from stream_jobs.jobs.arrow_columns import DecodedBatch
 from stream_jobs.jobs.job import DEFAULT_JOB
-from stream_jobs.worker.rows.decoding import BatchGroup, RejectedRecord, reject_record
 
 from .resume_position import AssignedPartition
 
-__all__ = [
-    "JobsAhead",
-    "Positions",
-    "build_upgrade_updates",
-    "find_jobs_ahead",
-    "list_old_positions",
-    "list_skipping_jobs",
-    "make_letters_for_jobs_ahead",
-]
+__all__ = ["Positions", "build_upgrade_updates", "find_jobs_ahead", "list_old_positions", "list_skipping_jobs"]
 
 Positions = Mapping[tuple[str, int], Any]
 """The lake's positions, by job and partition."""
-JobsAhead = Mapping[int, Mapping[str, int]]
-"""For each partition, the upgrade offsets that the default job has not reached, by job."""
 
 _SUFFIX = "/upgrade"
-_NEW_TYPES = frozenset(("bytes", *ARRAY_TYPECODES))
-_SKIPPED_REASON = "the job skipped this batch before the upgrade, when it could not read children, arrays or bytes"
 
 
 def build_upgrade_updates(
@@ -89,14 +73,6 @@ def find_jobs_ahead(positions: Positions, partition: AssignedPartition) -> dict[
     return offsets
 
 
-def make_letters_for_jobs_ahead(group: BatchGroup, jobs_ahead: JobsAhead) -> Iterator[RejectedRecord]:
-    """Yield a dead letter for each batch of `group` and each job that has skipped it."""
-    for batch, record in zip(group.batches, group.records, strict=True):
-        for job, offset in jobs_ahead.get(record.partition, {}).items():
-            if record.offset < offset and _is_new(batch):
-                yield reject_record(record, _SKIPPED_REASON, batch.header, job)
-
-
 def list_skipping_jobs(positions: Positions, partition: int, offset: int) -> list[str]:
     """Return the named jobs that have skipped the new batch at `offset`. The others read it from the log.
 
@@ -115,7 +91,3 @@ def list_skipping_jobs(positions: Positions, partition: int, offset: int) -> lis
 
 def _list_named_jobs(positions: Positions) -> list[str]:
     return sorted({job for (job, _), position in positions.items() if position.topic_id} - {DEFAULT_JOB})
-
-
-def _is_new(batch: DecodedBatch) -> bool:
-    return is_child_batch(batch.header) or any(column.type in _NEW_TYPES for column in batch.columns)

@@ -17,10 +17,9 @@ from typing import Any
 from edgewater.errors import FencedError, RetryError
 from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
+from stream_jobs.worker.positions.lake_view import LakeView
 from stream_jobs.worker.reporting.freshness import WINDOW_TRANSACTIONS, FreshnessTracker
 from stream_jobs.worker.rows.micro_batch import PhaseTimer
-
-from .micro_batch_commit import LakeView
 
 __all__ = ["TransactionPublisher"]
 

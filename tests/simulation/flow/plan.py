@@ -220,14 +220,14 @@ def patched() -> Iterator[None]:
             "lake.transaction_log.checkpoint.RECORDS_BETWEEN_MIN": 10,
             "stream_jobs.checkpoints.records.CHECKPOINTS_KEPT": 2,
             # Nearly each state is kept as what has changed, some of it in files.
-            "stream_jobs.worker.writing.micro_batch_commit.DELTA_THRESHOLD_BYTES": 1,
+            "stream_jobs.worker.positions.position_updates.DELTA_THRESHOLD_BYTES": 1,
             "stream_jobs.worker.writing.micro_batch_commit.INLINE_CHANGE_BYTES_MAX": 60,
             "lake.tables.staging.INLINE_CHANGE_BYTES_MAX": 60,
             "stream_jobs.worker.writing.publisher.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.worker.writing.publisher.threading": _THREADING,
             "stream_jobs.worker.writing.lake_writer.threading": _THREADING,
             "stream_jobs.worker.writing.lake_writer.process_micro_batch": workers.process_as_lists,
-            "stream_jobs.worker.reporting.loss_reports.build_unknown_gap": workers.build_unknown_gap,
+            "stream_jobs.worker.positions.loss_reports.build_unknown_gap": workers.build_unknown_gap,
             "stream_jobs.worker.writing.micro_batch_thread.ThreadPoolExecutor": fibers.FiberExecutor,
             "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():

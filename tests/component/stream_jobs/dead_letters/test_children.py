@@ -20,11 +20,11 @@ from lake.tables.staging import PositionUpdate
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.loader import load_job
+from stream_jobs.worker.positions.position_updates import build_position_updates
 from stream_jobs.worker.positions.resume_position import AssignedPartition
 from stream_jobs.worker.rows.dead_letter_rows import build_dead_letter_rows
 from stream_jobs.worker.rows.decoding import reject_record
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
-from stream_jobs.worker.writing.micro_batch_commit import build_position_updates
 from tests.support.data.child_batches import children_message
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, epoch, readings_message, records_of
 

@@ -30,10 +30,10 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.arrow_columns import PROVENANCE
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
-from stream_jobs.worker.reporting.odd_cells import WARNING_S
 from stream_jobs.worker.rows.dead_letter_rows import build_dead_letter_rows
 from stream_jobs.worker.rows.decoding import RejectedRecord
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
+from stream_jobs.worker.rows.odd_cells import WARNING_S
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, MemoryLog, epoch, records_of
 

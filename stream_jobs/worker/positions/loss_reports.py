@@ -16,9 +16,10 @@ from edgewater.text.plurals import count_of
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap, read_followed_log
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.service_alerts import DataLoss
-from stream_jobs.worker.positions.resume_position import CommittedPosition, PartitionLogInfo, choose_resume_offset
 from stream_jobs.worker.rows.decoding import SkippedRows
-from stream_jobs.worker.writing.micro_batch_commit import LakeView
+
+from .lake_view import LakeView
+from .resume_position import CommittedPosition, PartitionLogInfo, choose_resume_offset
 
 __all__ = ["LogBreak", "UnknownGapRecorder", "describe_damaged_batches", "describe_lost_batches", "find_log_break"]
 
