@@ -58,6 +58,7 @@ _CLOUD = {
     "kafka",
     "lake",
     "edgewater_server",
+    "psutil",
     "pyarrow",
     "stream_jobs",
 }
