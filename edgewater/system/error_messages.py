@@ -39,7 +39,6 @@ _EXTRAS = {
     "deltalake": "lake",
     "duckdb": "lake",
     "urllib3": "lake",
-    "psutil": "lake",
     "kafka": "stream",
     "aiokafka": "stream",
     "faust": "stream",
@@ -48,6 +47,7 @@ _EXTRAS = {
     "cbor2": "stream",
     "tomli_w": "stream",
     "line_protocol_parser": "stream",
+    "psutil": "stream",  # `lake` has it too, but is not enough for `up`, which misses it first.
     "waitress": "http",
     "cryptography": "ca",
     "packaging": "deploy",

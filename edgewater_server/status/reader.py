@@ -131,10 +131,17 @@ def _observe_directory(directory: Path, read_lake_stats: Callable[[], LakeStats]
         time.time(),
         files,
         alive,
-        {name: memory_bytes(files[name].pid) if is_running else None for name, is_running in alive.items()},
+        _measure_memory(files, alive),
         {} if read_lake_stats is None else read_lake_stats(),
         _measure_stack_disks(directory, files),
     )
+
+
+def _measure_memory(files: dict[str, Status], alive: dict[str, bool]) -> dict[str, int | None]:
+    try:
+        return {name: memory_bytes(files[name].pid) if is_running else None for name, is_running in alive.items()}
+    except ModuleNotFoundError:
+        return {}  # A host that runs only the broker or an agent has no extras, and `status` must work there too.
 
 
 def get_lake_location(directory: Path) -> str:

@@ -33,6 +33,8 @@ IMPORTERS_MAX = {
     # The codec of the embedded log, and the one client.
     "kafka": {"stream_jobs": 1, "edgewater_server": 1},
     "paho": {"edgewater": 1, "edge_agent": 1, "stream_jobs": 1},
+    # The usage of processes; the owner of a port, the audit of running services, and the machine's addresses.
+    "psutil": {"stream_jobs": 1, "edgewater_server": 3},
     # Webhooks of alarms.
     "urllib3": {"edgewater_server": 1},
     # The extra `console`: its pages, and its addresses for other programs.
@@ -189,7 +191,7 @@ def loaded_by(statement: str) -> set[str]:
 
 @pytest.mark.parametrize("module", ["edge_agent", "edge_agent.agent", "edgewater.cli.main", "edgewater"])
 def test_device_modules_load_no_server_library(module: str) -> None:
-    others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "waitress"}
+    others = {"stream_jobs", "lake", "edgewater_server", "flask", "opentelemetry", "psutil", "waitress"}
     assert not loaded_by(f"import {module}") & {*SERVER_LIBRARIES, *others}
 
 
