@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from edgewater.cli.completion import collect_commands
+from edgewater.cli.command_list import COMMANDS
+from edgewater.cli.dispatch import command_parser
 from tests.support.old_site import project
 from tests.support.old_site.senders import GARBLED_PAYLOAD, ROOM_TOPIC, format_room_payload
 from tests.support.old_site.truth import BOILER, DAY, HOUR, IMPORTED, METERS, ROOM, round_down
@@ -78,6 +79,12 @@ def list_commands(groups):
     return [f"{group} {name}".strip() for group, names in groups.items() for name in names.split()]
 
 
+def list_runnable_commands(parser):
+    if not parser.subcommands:
+        return [parser.prog.removeprefix("edgewater ")]
+    return [command for subparser in parser.subcommands.values() for command in list_runnable_commands(subparser)]
+
+
 def read_files(folder):
     """Return the content of the files, without the locks and indexes that SQLite's readers create."""
     files = (path for path in folder.rglob("*") if path.is_file() and not path.name.endswith((".lock", "-shm", "-wal")))
@@ -99,7 +106,7 @@ def _check_that_nothing_changes(site):
 
 
 def test_every_command_is_classified_and_each_that_reads_has_a_test():
-    commands = {command.path for command in collect_commands() if not command.subcommands}
+    commands = {command for name in COMMANDS for command in list_runnable_commands(command_parser(name))}
     commands = commands - {"console"} | {"console users"}  # Its actions are arguments.
     assert sorted(list_commands(READING) + list_commands(WRITING) + list_commands(UNRELATED)) == sorted(commands)
 

@@ -68,6 +68,13 @@ def test_device_commands_work_without_the_server_packages(device: Path, tmp_path
     assert "agent" in result.stdout or "import" in result.stdout
 
 
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_completion_on_a_device_has_only_the_commands_that_work_there(device: Path, tmp_path: Path, shell: str) -> None:
+    script = run_on(device, "completion", shell, cwd=tmp_path).stdout
+    assert "spool-policy" in script
+    assert "dead-letters" not in script
+
+
 @pytest.mark.parametrize("words", ["up", "query", "jobs", "settings bridge"])
 def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path: Path, words: str) -> None:
     (tmp_path / "lake.py").write_text("raise SystemExit('the file of the user ran')")
