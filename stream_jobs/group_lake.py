@@ -1,14 +1,14 @@
-"""Refuse a service whose lake differs from that of the living members of its consumer group.
+"""Refuse a service beside living members of its consumer group that have another lake, or are of 0.7 or older.
 
 Members divide their group's work, so two lakes would each get a part of the rows. Each member names its lake in the
 metadata with which it joins. A service compares its own before it creates or opens one (`check_group_lake`). The
 group's leader compares them again at each rebalance (`find_refusals`), because two services may start together.
 
-Guarantees: nothing is stored, so a lake can be replaced once all members have stopped. A member of 0.7 names no lake,
-and is accepted.
+Guarantees: nothing is stored, so a lake can be replaced once all members have stopped.
 
 Limits: a folder and its copy count as one lake, and so do two stores with copies under the same bucket and prefix.
-Paths and endpoints are not compared, because they differ between containers. A leader of 0.7 refuses nobody.
+Paths and endpoints are not compared, because they differ between containers. A member of 0.7 or older names no
+lake. It is noticed only by a service that starts while the group is stable.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _TIMEOUT_S = 5.0
 
 
 class OtherLakeError(StopError):
-    """The members of the service's group use another lake."""
+    """The members of the service's group use another lake, or are too old to name theirs."""
 
 
 class _MemberLake(msgspec.Struct, frozen=True):
@@ -88,6 +88,22 @@ def _describe_refusal(own: _MemberLake, other: _MemberLake) -> str:
     )
 
 
+def _find_conflict(own: _MemberLake, states: Sequence[ConsumerGroupState]) -> str | None:
+    """Return why a service with the lake `own` must not join these groups, or None."""
+    for state in states:
+        for member in state.members:
+            lake = _decode_lake(member.metadata)
+            if lake is not None and lake.identity != own.identity:
+                return _describe_refusal(own, lake)
+            # Empty metadata proves nothing, because the log may hide it.
+            if lake is None and member.metadata:
+                return (
+                    f"a partner on {member.host} runs Edgewater 0.7 or older, which cannot work beside this version; "
+                    "stop every server process of that version first"
+                )
+    return None
+
+
 class GroupLake:
     """The lake of one member. Set `is_admitted` once the group has given it an assignment."""
 
@@ -97,7 +113,7 @@ class GroupLake:
         self.is_admitted = False
 
     def add_to(self, metadata: bytes) -> bytes:
-        """Return the JSON object `metadata` with the lake. Earlier releases ignore the further key."""
+        """Return the JSON object `metadata` with the lake."""
         lake = msgspec.structs.replace(self._lake, is_admitted=self.is_admitted)
         return json.dumps(json.loads(metadata) | {_LAKE_KEY: msgspec.to_builtins(lake)}).encode()
 
@@ -123,7 +139,7 @@ def check_group_lake(
     report: Callable[[str], None] = lambda _refusal: None,
     is_stopping: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Raise OtherLakeError if a member of one of `groups` uses another lake than the one at `location`, if any.
+    """Raise OtherLakeError if a member of one of `groups` is too old, or has another lake than that at `location`.
 
     A killed member stays in its group for a session timeout, so the refusal comes only after that time. Meanwhile
     `report` gets the reason, and an empty text if it has passed. A log that does not answer refuses nobody.
@@ -132,19 +148,18 @@ def check_group_lake(
     refusal = ""
     while not is_stopping() and (states := _describe_occupied_groups(connection, groups)):
         own = _read_own_lake(location)  # This comes after the groups, because a member may have just created it.
-        lakes = [lake for state in states for member in state.members if (lake := _decode_lake(member.metadata))]
-        other = next((lake for lake in lakes if lake.identity != own.identity), None)
+        conflict = _find_conflict(own, states)
         is_overdue = time.monotonic() >= deadline_s
 
-        if other is None:
+        if conflict is None:
             # Kafka shows no metadata during a rebalance. Only a service that would create a lake waits for its end.
             is_hidden = any(state.state != "Stable" for state in states)
             if is_overdue or own.lake_id or not is_hidden:
                 break
         else:
             if not (refusal or is_overdue):
-                _log.warning("a partner uses another lake, %s; waiting to see whether it still runs", other)
-            refusal = _describe_refusal(own, other)
+                _log.warning("waiting to see whether this partner still runs: %s", conflict)
+            refusal = conflict
             report(refusal)
             if is_overdue:
                 raise OtherLakeError(refusal)

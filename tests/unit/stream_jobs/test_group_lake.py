@@ -48,11 +48,8 @@ def test_member_that_has_worked_stays_whatever_the_clocks_say() -> None:
     assert list(find_refusals(members)) == ["early"]
 
 
-def test_members_of_0_7_are_accepted_and_can_read_the_metadata() -> None:
-    members = {"basic": b"", "links": LinkReport().encode(), "new": join("a", BUCKET)}
-
-    assert find_refusals(members) == {}
-    assert decode_report(members["new"]) == LinkReport(broken=("the lake",))
+def test_metadata_with_a_lake_still_has_the_links() -> None:
+    assert decode_report(join("a", BUCKET)) == LinkReport(broken=("the lake",))
 
 
 def check(lake: Path, monkeypatch: pytest.MonkeyPatch, *answers: tuple[str, bytes]) -> list[str]:
@@ -86,3 +83,19 @@ def test_member_that_outlives_its_session_timeout_refuses(tmp_path: Path, monkey
     monkeypatch.setattr(group_lake, "_describe_occupied_groups", lambda *_: [state])
     with pytest.raises(OtherLakeError, match=f"{tmp_path}.*another lake, {BUCKET}"):
         check_group_lake(KafkaConnection(), ["g"], str(tmp_path), 0)
+
+
+def test_living_member_that_names_no_lake_is_too_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    state = ConsumerGroupState("g", "Stable", (GroupMember("m", "10.0.0.7", (), b"", LinkReport().encode()),))
+    monkeypatch.setattr(group_lake, "_describe_occupied_groups", lambda *_: [state])
+    with pytest.raises(OtherLakeError, match=r"on 10\.0\.0\.7 runs Edgewater 0\.7 or older.*stop every server process"):
+        check_group_lake(KafkaConnection(), ["g"], str(tmp_path), 0)
+
+
+def test_old_member_that_was_stopped_only_delays_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    reports = check(tmp_path, monkeypatch, ("Stable", LinkReport().encode()))
+    assert ["0.7 or older" in report for report in reports] == [True, False]
+
+
+def test_member_whose_metadata_is_hidden_is_not_taken_for_old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert check(tmp_path, monkeypatch, ("Stable", b"")) == []
