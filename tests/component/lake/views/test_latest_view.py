@@ -135,14 +135,13 @@ def test_old_file_with_a_summary_is_not_read(here: lake.Lake, monkeypatch: pytes
     assert unwrap_snapshot(here.snapshot()).devices() == ["running", "stopped"]
 
 
-def test_old_summary_without_a_row_that_is_ahead_is_used_and_taken_over(here: lake.Lake, tmp_path: Path) -> None:
+def test_summary_of_0_2_counts_as_missing_and_is_written_again(here: lake.Lake, tmp_path: Path) -> None:
     here.commit(series("a", range(20)))
     here.maintain()
     (summary,) = tmp_path.glob("summaries/readings/*")
-    summary.rename(summary.with_name(summary.name.removeprefix("v2-")))
-    Path(here.snapshot().files("readings")[0]).write_bytes(b"")
+    summary.rename(summary.with_name(summary.name.removeprefix("v2-"))).write_bytes(b"never read")
     assert here.query(VALUES).dicts() == [{"device": "a", "value": 19}]
-    assert here.maintain() == ["readings: took over the summary of a file of 20 rows"]
+    here.maintain()
     assert [*unwrap_snapshot(here.snapshot()).summaries("readings").values()] == [str(summary)]
 
 
