@@ -6,7 +6,7 @@ The stored roles are `look` (viewer) and `change` (editor). Users choose these p
 times as expensive as for the random passwords in `ca/sensor_passwords.py`.
 
 Viewers who are limited to some devices are only in `console-limited-users`, with their percent-encoded selector in the
-place of the role. Earlier releases do not read that file, so they refuse these viewers instead of showing them all.
+place of the role.
 
 Guarantees: a file is replaced atomically, and a running console reloads it at the next request. A console that has
 had users never opens by losing them. The empty file `console-had-users` keeps it closed if `console-users` is lost.

@@ -5,7 +5,7 @@ reports its links when it joins, and joins again when the report changes. That h
 blocked loop cannot prevent it. The group's leader divides the work among `select_able_members`. No I/O.
 
 Guarantees: a member yields only to a partner that reports a missing link as working, and lacks no other. So if all are
-cut off, all stay. A member of an earlier release reports nothing: it keeps its share, and nobody yields to it.
+cut off, all stay. A member that reports nothing keeps its share, and nobody yields to it.
 
 Limits: a link is broken once it has failed for BROKEN_AFTER_S, and until it has worked for HEALED_AFTER_S.
 """

@@ -1,8 +1,8 @@
 """Notice damage to the files in `file_kinds.py`.
 
 `edgewater up` records their checksums and modification times in `run/checksums` when it starts and when it stops. A
-program that writes a file also changes its modification time, and a bad disk does not. So commands, editors and earlier
-releases can change the files without knowing about the record. A power cut can undo the change of a database's time, so
+program that writes a file also changes its modification time, and a bad disk does not. So commands and editors
+can change the files without knowing about the record. A power cut can undo the change of a database's time, so
 SQLite's own traces of a write count as well.
 
 A verdict of damage lasts until the file changes, so a file that the user has restored by hand is accepted. Writes to a
@@ -44,7 +44,7 @@ _COARSE_TIME_S = 2
 _IN_USE = -1
 """Replaces the modification time of a damaged database while services may write to it."""
 _COUNTER_PREFIX = "change counter of "
-"""Counters have keys of their own in the record, because earlier releases ignore those but reject a further field."""
+"""Counters have keys of their own in the record."""
 
 
 class _Entry(NamedTuple):

@@ -390,7 +390,6 @@ def test_journal_keeps_every_filter_of_a_list_across_a_restart_with_broken_setti
 
     with closing(Journal(mappings.directory / "journal" / "plant.journal")) as journal:
         assert [decode_message(record).topic for record in journal.records] == ["a/pump", "b/pump"] * 2
-        assert journal.state.topic == "a/#"  # The broker of an earlier release subscribes to this text.
 
 
 def test_victron_mapping_asks_for_all_values_and_stores_the_answer(mappings, broker):

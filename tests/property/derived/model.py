@@ -98,7 +98,6 @@ class Model:
         self._has_had_retention = False
         self._highest_cutoff = NEVER
         self._published_horizons: dict[str, int] = {}
-        self._has_previous_release = False
         self._reshaped: set[str] = set()
         self._job_names: dict[str, str] = {}
         self._versions: dict[str, Versions] = {}
@@ -166,15 +165,9 @@ class Model:
 
     @apply.register
     def _(self, erase: op.Erase) -> None:
-        try:
-            with self.world.turn() as lake:
-                erase_device(lake, erase.device, self.world.clock)
-        except StopError as error:
-            # Nothing is erased while an older worker may run, because it would ignore the tombstone.
-            if not (self._has_previous_release and "older release" in str(error)):
-                raise
-        else:
-            self.oracle.erase(erase.device)
+        with self.world.turn() as lake:
+            erase_device(lake, erase.device, self.world.clock)
+        self.oracle.erase(erase.device)
 
     @apply.register
     def _(self, change: op.SetSites) -> None:
@@ -288,7 +281,6 @@ class Model:
 
     @apply.register
     def _(self, previous: op.AsPreviousRelease) -> None:
-        self._has_previous_release = True
         with (
             patch("lake.tables.staging._find_invalidated", lambda *_: None),
             patch("lake.transaction_log.invalidations.Journal.compact", lambda _: None),

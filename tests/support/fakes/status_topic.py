@@ -30,8 +30,8 @@ from tests.support.data.statuses import parse_statuses
 
 __all__ = ["BRIDGE", "WORKER", "FakeCluster", "FakeReader", "FakeService"]
 
-BRIDGE = {"durable_rows": 0, "ready": True, "shard_ranges": "0-255"}
-WORKER = {"rows_landed": 0, "job": "readings"}
+BRIDGE = {"kind": "bridge", "durable_rows": 0, "ready": True, "shard_ranges": "0-255"}
+WORKER = {"kind": "worker", "rows_landed": 0, "job": "readings"}
 
 
 class FakeService:

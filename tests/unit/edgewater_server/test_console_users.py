@@ -49,16 +49,6 @@ def test_limit_changes_only_when_a_command_names_valid_devices(
     assert capsys.readouterr().out == f"oak has the role {listed}\n"
 
 
-def test_files_that_earlier_releases_read_show_a_closed_console_without_limited_viewers(tmp_path: Path) -> None:
-    set_password(tmp_path, "anna", WORDS)
-    assert set_password(tmp_path, "anna", WORDS, devices="site=elm").role == "look"
-
-    assert (tmp_path / "console-users").read_text() == ""
-    assert (tmp_path / "console-had-users").exists()
-    assert (tmp_path / LIMITED_FILE).stat().st_mode & 0o777 == 0o600
-    assert users.has_users(tmp_path)
-
-
 def test_user_who_is_in_both_files_is_limited_and_is_removed_from_both(tmp_path: Path) -> None:
     oak = read_users(tmp_path)["oak"]
     (tmp_path / FILE).write_text(f"oak change {oak.scrypt}\n")

@@ -147,14 +147,12 @@ def test_condition_reaches_every_outlet(stack: ProblemStack, name: str) -> None:
     level, service, fields = CASES[name]
     publish(stack, StatusFile(stack.folder / "run", service), parse_status(service, fields))
 
-    # Earlier releases reject any other level.
-    assert {notice["level"] for notice in stack.statuses[service]["notices"]} <= {"warning", "note"}
     check_outlets(stack, level, START_S)
 
 
-@pytest.mark.parametrize("kind", ["damage", "dead letters", "maintenance"])
-def test_severe_warning_of_an_earlier_release_reaches_every_outlet(stack: ProblemStack, kind: str) -> None:
-    stack.statuses["worker"]["notices"] = [{"level": "warning", "kind": kind, "name": "it", "text": MARK}]
+def test_alert_in_the_shape_of_0_9_reaches_every_outlet(stack: ProblemStack) -> None:
+    notice = {"level": "warning", "is_alert": True, "kind": "damage", "name": "it", "text": MARK}
+    stack.statuses["worker"]["notices"] = [notice]
     check_outlets(stack, "alert", None)
 
 

@@ -6,7 +6,6 @@ import json
 from dataclasses import replace
 from datetime import timedelta
 
-import msgspec
 import pytest
 
 from edgewater.status.ingest import DevicesStatus, MappingStatus
@@ -202,11 +201,6 @@ def test_other_hosts_see_a_will_also_after_the_mapping_has_moved(tmp_path):
     site.publish(20, WILL, "Offline")
     body, times_s = share("second", only_changed=True)
     assert times_s == [False, 22, 3]
-
-    # An earlier release knows only the first fields.
-    earlier = msgspec.defstruct("Earlier", [("device", str), ("seen_us", int)], array_like=True)
-    encoded = msgspec.msgpack.encode(records.decode_devices(body))
-    assert msgspec.msgpack.decode(encoded, type=list[earlier]) == [earlier("plug-1", site.to_us(2))]
 
 
 def test_last_report_is_one_that_the_device_has_sent_itself(tmp_path):

@@ -326,14 +326,6 @@ def test_proof_is_not_sent_to_a_server_of_another_ca(site: Site, tmp_path: Path)
         renew(stranger)
 
 
-def test_server_of_an_earlier_release_leads_to_the_advice_of_a_token(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(site.server.RequestHandlerClass, "do_POST", lambda handler: handler.send_error(404))
-    with pytest.raises(StopError, match=r"earlier release.*`edgewater enroll pump-7`"):
-        renew(site.pump)
-
-
 def test_device_returns_through_a_proxy_which_the_command_remembers(
     site: Site, capsys: pytest.CaptureFixture[str]
 ) -> None:

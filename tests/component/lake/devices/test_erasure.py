@@ -10,10 +10,9 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from msgspec.structs import replace
 
 import lake
-from edgewater.errors import FencedError, StopError
+from edgewater.errors import FencedError
 from edgewater.protocol import wire
 from edgewater.protocol.columns import float_column, string_column, timestamp_column
 from edgewater.system.clock import ManualClock, SystemClock
@@ -31,7 +30,6 @@ from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.data.keyed_steps import catch_up, start_steps
-from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import assert_minutes_match_readings, ingest
 from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch, readings_message, records_of
 
@@ -193,21 +191,6 @@ def test_fencing_keeps_a_state_that_consists_of_deltas(world: World) -> None:
     after = world.commits.read_position("j", 0)
     assert after.transaction > before.transaction
     assert (after.offset, after.topic_id, after.last_record_crc, after.state) == (9, "t", 4, before.state)
-
-
-def test_erase_refuses_while_a_worker_of_an_older_release_commits(world: World) -> None:
-    link = PositionUpdate(
-        job="j", partition=0, origin_transaction=0, offset=1, topic_id="t", last_record_crc=4, state=b""
-    )
-    prepared = world.commits.prepare({"readings": readings(1, device="anna")}, [link])
-    prepared.decision.changes["readings"] = replace(prepared.decision.changes["readings"], invalidates=None)
-    world.commits.commit(prepared)
-    world.commits.publish()
-    with pytest.raises(StopError, match="older release ran job j"):
-        erase_device(world.commits, "anna", SystemClock())
-    assert world.batches() == [("anna", 1)]
-    erase_device(world.commits, "anna", ManualClock(SystemClock().time_us() + 601_000_000))
-    assert world.batches() == []
 
 
 def _store_query(world: World, name: str, query: str) -> None:

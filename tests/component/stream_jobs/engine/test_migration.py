@@ -163,5 +163,3 @@ def test_migration_is_one_transaction_that_fences_the_earlier_release(lake: Comm
     assert lake.snapshot().transaction == snapshot.transaction
     with pytest.raises(RetryError, match="another process runs job plant"):
         old.commit({}, {"table sums": {"due windows": b"x"}})
-    with pytest.raises(msgspec.DecodeError):
-        msgspec.msgpack.decode(old.load()["table sums", "due"]["due windows"])

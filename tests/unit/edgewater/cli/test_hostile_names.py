@@ -40,14 +40,15 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run.mkdir()
     base = {"pid": os.getpid(), "started_at": time.time(), "at": time.time()}
     (run / "bridge.json").write_text(json.dumps({
-        **base, "name": EVIL, "durable_rows": 1, "ready": False, "mqtt": EVIL, "log": EVIL, "alarms": [EVIL],
+        **base, "kind": "bridge", "name": EVIL, "durable_rows": 1, "ready": False,
+        "mqtt": EVIL, "log": EVIL, "alarms": [EVIL],
         "brokers": [{"broker": EVIL, "state": EVIL}],
     }))  # fmt: skip
     (run / "bridge-devices.json").write_text(json.dumps({
         **base, "known": 1, "devices": [{"device": EVIL, "seen_at": 1.0, "reported_at": 1.0, "problem": EVIL}],
     }))  # fmt: skip
     (run / "agent-a.json").write_text(json.dumps({
-        **base, "device": EVIL, "spool_batches": 1, "last_error": EVIL, "state": EVIL,
+        **base, "kind": "agent", "device": EVIL, "spool_batches": 1, "last_error": EVIL, "state": EVIL,
         "functions": [make_function_entry(name=EVIL, state=EVIL, last_error=EVIL, url=EVIL)],
     }))  # fmt: skip
     spool = open_spool(folder / "spool")

@@ -156,7 +156,6 @@ def test_deploy_follows_the_stages_across_a_restart_of_the_controller(run, contr
         ([make_status("rolled back", "failed", reason=HOSTILE, rolled_back_to=3)], 1, "rolled back to revision 3: Key"),
         ([make_status("rolled back", "running", failure=f"pump-7: {HOSTILE}")], 1, "pump-7: KeyError"),
         ([make_status("paused", "blocked", OPEN, reason=HOSTILE)], 1, "`edgewater deployments resume boiler`"),
-        ([make_status("running", "trial", revision=5)], 1, "revision 5 has taken its place; revision 4 is superseded"),
         (
             [make_status("complete", "updating"), make_status("complete", "failed")],
             1,

@@ -19,7 +19,7 @@ def _observe(
 ) -> tuple[StackObservation, Any]:
     function = make_function_entry(last_error=error, failed=failed, calls=calls, version=version)
     files = {
-        "agent-a": {"pid": pid, "at": NOW_S, "spool_batches": 0, "connected": "x", "functions": [function]},
+        "agent-a": {"kind": "agent", "pid": pid, "at": NOW_S, "connected": "x", "functions": [function]},
         "worker": {"pid": 6, "at": NOW_S, "waiting_for": waiting_for, "state": "running"},
     }
     observation = StackObservation("data", NOW_S, parse_statuses(files), dict.fromkeys(files, True), {}, {})

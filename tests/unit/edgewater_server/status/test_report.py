@@ -76,7 +76,7 @@ def _with_devices(**fields: Any) -> dict[str, Mapping[str, Any]]:
         (_files() | {"mqtt": _file("mqtt", 2, dropped=3, last_drop={"text": "its queue was full", "at": NOW_S - 5})},
          "mqtt drops messages: its queue was full (3 times)"),
         (_files() | {"mqtt": _file("mqtt", 2, dropped=3, last_drop={"text": "it was full", "at": NOW_S - 90})}, None),
-        (_files() | {"worker-hot": _file("worker-hot", 9, rows_landed=0, job="hot", failing=[
+        (_files() | {"worker-hot": _file("worker-hot", 9, kind="worker", rows_landed=0, job="hot", failing=[
             {"step": "hot", "batches": 2, "last_error": "KeyError: 'x' (hot.py:8)", "at": NOW_S - 1}
         ])}, "step hot of job hot fails: KeyError: 'x' (hot.py:8) (2 dead letters)"),
     ],
@@ -206,7 +206,7 @@ def test_local_agent_status_provides_the_devices_backlog_and_problem() -> None:
     files = _files()
     functions = [make_function_entry(last_error="ZeroDivisionError (boiler.py:7)", calls=57, failed=57)]
     files["agent-pi4"] = _file(
-        "agent-pi4", 5, state="running", device="pi4", connected="mqtt://127.0.0.1:1883", spool_batches=2,
+        "agent-pi4", 5, kind="agent", state="running", device="pi4", connected="mqtt://127.0.0.1:1883", spool_batches=2,
         spool_bytes=300, rows_dropped=0, functions=functions,
     )  # fmt: skip
     found = _document(files)
@@ -299,7 +299,7 @@ def test_size_is_formatted_with_a_unit(count: float | None, text: str) -> None:
 
 
 def _maintaining_worker(name: str, kept_from: object, *, elected: bool = True) -> dict[str, Mapping[str, Any]]:
-    return {name: _file(name, 9, rows_landed=0, upkeep={"elected": elected, "log_kept_from": kept_from})}
+    return {name: _file(name, 9, kind="worker", rows_landed=0, upkeep={"elected": elected, "log_kept_from": kept_from})}
 
 
 def test_report_names_who_retains_each_log_partition() -> None:

@@ -27,7 +27,7 @@ from stream_jobs.shared_status import records
 from tests.support.fakes.status_topic import BRIDGE, WORKER, FakeCluster, FakeReader, FakeService
 
 HOUR_S = 3600
-MAPPING = {"durable_rows": 0, "ready": True, "mappings": [{"mapping": "zigbee"}]}
+MAPPING = {"kind": "mapping", "durable_rows": 0, "ready": True, "mappings": [{"mapping": "zigbee"}]}
 
 
 @pytest.fixture

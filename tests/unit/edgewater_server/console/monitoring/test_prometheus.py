@@ -64,7 +64,7 @@ def document(**bridge: Any) -> dict[str, Any]:
         "bridge-devices": {"known": 3, "silent": 1, "devices": [heard]},
         "worker": {"pid": 2, "at": 100.0, "rows_landed": 90, "freshness": {"p50_s": 0.5, "p99_s": 1e-05}},
         f"agent-{DEVICE}": {
-            "pid": 3, "at": 100.0, "device": DEVICE, "spool_batches": 0, "connected": "mqtt://broker",
+            "kind": "agent", "pid": 3, "at": 100.0, "device": DEVICE, "spool_batches": 0, "connected": "mqtt://broker",
             "functions": [make_function_entry(calls=5, failed=1, rows=8)],
         },
         "log": {"pid": 4, "at": 100.0},
