@@ -8,9 +8,12 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
+from edgewater import limits
+from edgewater.errors import SettingsError, quote_value
 from edgewater.file_formats.reading.cell_kinds import (
     classify_cell,
     count_filled,
@@ -18,17 +21,21 @@ from edgewater.file_formats.reading.cell_kinds import (
     is_time_heading,
     is_time_name,
 )
-from edgewater.file_formats.reading.csv_rows import Dialect, csv_chunks, find_column_gaps
+from edgewater.file_formats.reading.compression import FileType, report_damage
+from edgewater.file_formats.reading.csv_rows import Dialect, csv_chunks, find_column_gaps, strip_byte_order_marks
+from edgewater.file_formats.reading.encodings import open_text
 from edgewater.text.plurals import count_of
 
 from .table_header import is_filler_row, read_header
 from .table_spans import find_table_spans
 
-__all__ = ["HEAD_ROWS", "TableLayout", "detect_dialect", "detect_layout"]
+__all__ = ["HEAD_ROWS", "TableLayout", "detect_dialect", "detect_layout", "detect_named_dialect", "read_first_lines"]
 
 HEAD_ROWS = 400
+_HEAD_CHARACTERS = 4 * limits.MIB
+_COMMENT_LINES_MAX = 5000
 _SPACED = ("wide", "spaces", "aligned")
-_DELIMITERS = (";", "\t", "|", ",", *_SPACED)
+_DELIMITERS = (";", "\t", "|", ",")
 """The first wins a tie. `2022-01-02;2,46` has a decimal comma, although `2022-01-02;2` could be a date and an hour."""
 _HEADER_LINES_MAX = 30
 _LONE_MARKERS = frozenset("#%!;*")
@@ -75,26 +82,74 @@ class DetectedTable(NamedTuple):
     layout: TableLayout
 
 
+def read_first_lines(path: Path, content: FileType, encoding: str, skipped: int = 0) -> list[str]:
+    """Return the first lines after `skipped` others, or the beginning of a file that has no line breaks."""
+    lines: list[str] = []
+    remaining = _HEAD_CHARACTERS
+    comments = 0
+    with open_text(path, content, encoding) as text, report_damage(path):
+        while skipped and (line := text.readline(_HEAD_CHARACTERS)):
+            skipped -= line.endswith(("\n", "\r"))
+        while len(lines) < HEAD_ROWS + comments and remaining > 0 and (line := text.readline(remaining)):
+            lines.append(strip_byte_order_marks(line))
+            remaining -= len(line)
+            comments += line.startswith("#") and comments < _COMMENT_LINES_MAX
+
+    if remaining <= 0 and len(lines) > 1:
+        lines.pop()
+    return lines
+
+
+class _Candidates(NamedTuple):
+    """The delimiters to try, and the number of lines up to and including Excel's sep= line, if there is one."""
+
+    delimiters: tuple[str, ...]
+    skipped: int
+
+
+def _list_candidates(lines: Sequence[str], requested: str, defaults: tuple[str, ...]) -> _Candidates:
+    """Return the delimiter of `--delimiter`, or else the one that the file declares, or else `defaults`."""
+    first = next((index for index, line in enumerate(lines) if line.strip()), None)
+    sep_line = None if first is None else re.fullmatch(r'"?sep=(.)"?\s*', lines[first])
+    skipped = first + 1 if first is not None and sep_line else 0
+
+    delimiter = {"tab": "\t", "\\t": "\t"}.get(requested, requested) or (sep_line[1] if sep_line else "")
+    if len(delimiter) > 1 and delimiter not in _SPACED:
+        raise SettingsError(f"--delimiter is {quote_value(delimiter)}; use one character, tab or spaces")
+    return _Candidates((delimiter,) if delimiter else defaults, skipped)
+
+
+def detect_named_dialect(
+    lines: Sequence[str], delimiter: str, find_header: Callable[[list[list[str]]], int | None]
+) -> tuple[Dialect, int]:
+    """Return the dialect of a table that has a header but perhaps only words, and the number of lines to skip.
+
+    `find_header` gets a row for each line, and returns the index of the header, or None if there is none.
+    """
+    candidates, skipped = _list_candidates(lines, delimiter, _DELIMITERS)
+
+    def measure_fit(dialect: Dialect) -> tuple[bool, int]:
+        rows = _split_lines(lines[skipped:], dialect)
+        header = find_header(rows)
+        if header is None:
+            return False, 0
+        widths = [len(row) for row in rows[header:] if any(map(str.strip, row))]
+        if widths[0] == 1:
+            # A single column counts as separated by commas, so that `a;b` is one cell and an unquoted `1,5` is refused.
+            return False, int(dialect.delimiter == ",")
+        return 2 * widths.count(widths[0]) > len(widths), widths[0]
+
+    return max((Dialect(candidate, skip_spaces=True) for candidate in candidates), key=measure_fit), skipped
+
+
 def detect_dialect(lines: Sequence[str], delimiter: str, header: str = "") -> DetectedTable | None:
     """Return the dialect that gives the best-scoring table, with that table's layout, or None if none gives a table.
 
     `header` is "first" if the first line has the names, "none" if no line has, and "" if that is to be detected.
     """
-    skipped = 0
-    while skipped < len(lines) and not lines[skipped].strip():
-        skipped += 1
-    sep_line = re.fullmatch(r'"?sep=(.)"?\s*', lines[skipped]) if skipped < len(lines) else None
-    if sep_line is not None:
-        # Excel's sep= line is emptied instead of removed, so that the other lines keep their numbers.
-        lines = [*[""] * (skipped + 1), *lines[skipped + 1 :]]
-
-    candidates: tuple[str, ...]
-    if delimiter:
-        candidates = (delimiter,)
-    elif sep_line:
-        candidates = (sep_line[1],)
-    else:
-        candidates = tuple(_DELIMITERS)
+    candidates, skipped = _list_candidates(lines, delimiter, (*_DELIMITERS, *_SPACED))
+    # Excel's sep= line is emptied instead of removed, so that the other lines keep their numbers.
+    lines = [*[""] * skipped, *lines[skipped:]]
 
     quotes = ('"', "'") if any("'" in line for line in lines[:20]) else ('"',)
     best: DetectedTable | None = None
