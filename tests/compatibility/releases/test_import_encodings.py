@@ -18,6 +18,7 @@ from edgewater.file_formats import FileOptions, Question
 from stream_jobs.mappings.history.mapped_file import open_line_protocol
 from tests.support.data.level_files import run
 from tests.support.fakes.import_harness import MemoryImportHarness
+from tests.support.fakes.replay_harness import Site
 from tests.support.processes import ROOT
 from tests.support.required import requires
 
@@ -29,10 +30,13 @@ from pathlib import Path
 import edgewater.file_formats.reading.code_page_detection
 from stream_jobs.mappings.history.mapped_file import open_line_protocol
 from tests.support.fakes.import_harness import MemoryImportHarness
+from tests.support.fakes.replay_harness import Site
 
 for path in map(Path, sys.argv[1:]):
     source = open_line_protocol(path, "") if path.suffix == ".lp" else None
     assert MemoryImportHarness(path.parent).run_import(path, source=source).rows
+    if path.name in ("western.csv", "marked.csv", "plain.csv"):
+        assert Site(path.parent, path.name, time="time").run().rows
 """
 
 
@@ -70,7 +74,7 @@ DAMAGED = (
 
 @pytest.fixture(scope="module")
 def imported(tmp_path_factory) -> Path:
-    """A folder for each file, with the file and the import store that the release has written for it."""
+    """A folder for each file, with the file and what the release has stored about its import and replay."""
     requires("released-wheels")
     source, folders = tmp_path_factory.mktemp("release"), tmp_path_factory.mktemp("imported")
     archive = subprocess.check_output(["git", "archive", "--format=zip", "-0", RELEASE, *SOURCES], cwd=ROOT)
@@ -110,6 +114,19 @@ def test_unchanged_and_grown_file_continues_its_import(imported, case, adds_opti
         assert run(harness, path, source=source, encoding=encoding).rows == added
         assert list_readings(harness) == [(case.reading, row) for row in range(rows)]
     assert len(harness.list_imports()) == 1
+
+
+@pytest.mark.parametrize("adds_option", [False, True], ids=["as before", "with --encoding"])
+@pytest.mark.parametrize("name", ["western.csv", "marked.csv", "plain.csv"])
+def test_grown_file_continues_its_replay(imported, name, adds_option, tmp_path):
+    (case,) = (case for case in CASES if case.file == name)
+    options = FileOptions(encoding=case.option if adds_option else "")
+    site = Site(shutil.copytree(imported / name, tmp_path / "site"), name, time="time", others=options)
+    site.clock.advance(60.0)
+    for rows in (3, 5, 6):
+        site.file.write_bytes(case.encode(rows))
+        site.run()
+        assert [reading[2:] for reading in site.readings()] == [(case.reading, row) for row in range(rows)]
 
 
 def test_line_protocol_in_utf_16_is_recognized_by_its_earlier_import(imported, tmp_path):
