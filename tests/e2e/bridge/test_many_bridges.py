@@ -14,7 +14,6 @@ from kafka import errors as kafka_errors
 from kafka.admin import KafkaAdminClient
 
 from edgewater import limits
-from edgewater.protocol.sharding import shard_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.jobs.default_job import DEFAULT_JOB
 from stream_jobs.kafka_client import LogClient, get_consumer_group
@@ -154,29 +153,19 @@ def test_bridges_get_whole_partitions_after_adding_as_many_as_status_advises(
 
 
 @pytest.mark.parametrize("services", ["embedded", pytest.param("real", marks=pytest.mark.extended)], indirect=True)
-def test_group_divides_whole_partitions_only_while_it_has_no_released_bridge(
-    services: Services, tmp_path: Path
-) -> None:
-    release = released_program("ce631682")
+def test_bridge_of_0_9_shares_whole_partitions_and_is_upgraded_in_place(services: Services, tmp_path: Path) -> None:
+    release = released_program("fa8fc09e")
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "4")) as chain:
         # The long session lets the upgraded process take its old place in the group.
         other = chain.start_process(run_by(chain.bridge_named("other", "--session-timeout-s", "15"), release))
         bridges = [chain.bridge, other]
-        ring = shard_table({"bridge": 1.0, "other": 1.0})
-        on_ring = frozenset(shard for shard, name in enumerate(ring) if name == "other")
-        assert settled(bridges)[1] == on_ring
+        until(lambda: has_whole_partitions(chain, bridges), what="whole partitions beside the release")
         assert runs_release(other, release)
-        (note,) = until(lambda: list_notes(chain), what="the advice")
-        assert note.endswith("upgrade the bridges of an earlier release")
         all_progress(chain)
         other.kill()
         run_by(other, None).start()
         until(lambda: has_whole_partitions(chain, bridges), what="whole partitions after the upgrade")
         all_progress(chain)
-        other.kill()
-        run_by(other, release).start()
-        until(lambda: served(other) == on_ring, what="the ring after the downgrade")
-        settled(bridges)
         chain.quiet()
         chain.check()
 

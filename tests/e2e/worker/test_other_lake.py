@@ -16,6 +16,7 @@ from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.log_server import LogServer
+from tests.support.services.released import released_program, run_by
 
 SESSION_TIMEOUT_S = {"embedded log": 2, "Kafka": 6}
 STEP_JOB = """
@@ -91,3 +92,14 @@ def test_job_may_use_another_lake_but_all_its_workers_the_same(workers: Workers,
     second = workers.start("job-2", "site", *job)
     assert second.wait() == 1
     assert f"another lake, {tmp_path / 'own'} on " in second.tail()
+
+
+@pytest.mark.extended
+def test_worker_is_refused_beside_one_of_0_7(workers: Workers) -> None:
+    old = workers.start("old", "site")
+    old.kill()  # Only its command line is needed. The release creates the lake.
+    run_by(old, released_program("51d716c7")).start().ready()
+
+    new = workers.start("new", "site")
+    assert new.wait() == 1
+    assert "runs Edgewater 0.7 or older" in new.tail()
