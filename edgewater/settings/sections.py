@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from edgewater.server_packages import require_package
-from edgewater.text.suggestions import find_likely_names
+from edgewater.text.suggestions import find_closest_name
 
 __all__ = [
     "SECTIONS",
@@ -68,8 +68,8 @@ def import_settings_class(section: str) -> type[Any]:
 def suggest_name(name: str, candidates: Iterable[str], otherwise: str = "valid names are") -> str:
     """Return "did you mean x?", or a list of all candidates if none is similar to `name`."""
     names = list(candidates)
-    likely = find_likely_names(name.lower(), names)
-    return f"did you mean {' or '.join(likely)}?" if likely else f"{otherwise} {', '.join(names)}"
+    closest = find_closest_name(name.lower(), names)
+    return f"did you mean {closest}?" if closest else f"{otherwise} {', '.join(names)}"
 
 
 def hint_for_unknown_section(name: str, loaded: str) -> str | None:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
-__all__ = ["find_closest_name", "find_likely_names"]
+__all__ = ["find_closest_name"]
 
 _CANDIDATES_MAX = 5
 _SIMILARITY_MIN = 0.75
@@ -28,24 +27,6 @@ def find_closest_name(name: str, candidates: Iterable[str], similarity_min: floa
         if difflib.SequenceMatcher(None, typed, meant).ratio() >= similarity_min or _is_slip(typed, meant):
             return candidate
     return None
-
-
-def find_likely_names(name: str, candidates: Sequence[str]) -> list[str]:
-    """Return the closest candidate, if any. If `name` lacks inner words of it, add the others that end like `name`.
-
-    Such a name is no typing error, so its first word may as well be the wrong one.
-
-    >>> find_likely_names("step_bytes_max", ["step_memory_bytes_max", "transaction_bytes_max", "steps"])
-    ['step_memory_bytes_max', 'transaction_bytes_max']
-    """
-    closest = find_closest_name(name, candidates)
-    if closest is None:
-        return []
-
-    parts = re.fullmatch(r"(-*[a-z]+[_-])([a-z]+[_-].+)", name)
-    if parts is None or not (closest.startswith(parts[1]) and closest.endswith(name[parts.end(1) - 1 :])):
-        return [closest]
-    return [closest, *(other for other in candidates if other != closest and other.endswith(parts[2]))]
 
 
 def _is_slip(typed: str, meant: str) -> bool:

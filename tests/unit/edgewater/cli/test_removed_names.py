@@ -94,12 +94,6 @@ def test_removed_subcommand_or_role_is_refused(read_refusal, line, message):
     assert message in read_refusal(line)
 
 
-def test_hint_for_step_bytes_max_names_its_replacement(load, read_refusal):
-    with pytest.raises(SettingsError, match=r"did you mean .*transaction_bytes_max"):
-        load("worker", "step_bytes_max = 1")
-    assert "--transaction-bytes-max" in read_refusal("worker run --step-bytes-max 1")
-
-
 def test_device_that_the_first_release_installed_keeps_its_broker(load):
     assert load("agent", 'mqtt_urls = "mqtt://plant:1883"').mqtt == "mqtt://plant:1883"
 
