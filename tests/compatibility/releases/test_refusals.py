@@ -40,8 +40,8 @@ def test_refused_row_is_reported_and_sent_again_and_the_time_of_set_for_has_run_
         with running(*UP, ready="Ctrl-C ends"), connect_plugs() as commands:
             publish_tank("level", 1.5)
             wait_for_rows("SELECT count(*) FROM readings WHERE name = 'level'", [[2]])
-            until(lambda: "set_for" in run("status").stdout, what="the problem of the pump", poll_s=1)
             wait_for_control("pump", state="problem", wanted="off", reported="off")
+            assert "which is its `set_for`" in run("controls").stdout
             assert set(commands["pump"]) == {"OFF"}
 
             until(lambda: "has refused 1 exported row" in run("status").stdout, what="the warning", poll_s=1)
