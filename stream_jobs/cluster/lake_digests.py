@@ -19,6 +19,7 @@ from edgewater.errors import FencedError
 from edgewater.status.jobs import ProjectDifference
 from edgewater.status.periodic import PeriodicCheck
 from lake.commits import Commits
+from lake.project_zone import record_timezone
 from lake.snapshots.progress import ProgressStore
 from lake.transaction_log.log_state import LogState, PositionState
 
@@ -104,18 +105,23 @@ def guard_job(lake: Commits, digest: str) -> Commits:
 
 
 class ProjectWatch(PeriodicCheck):
-    """The default worker's thread that stores the digests on the first host, and fetches them on the others."""
+    """The default worker's thread that stores the digests on the first host, and fetches them on the others.
 
-    def __init__(self, lake: Commits) -> None:
+    The first host also records `timezone`. It does so only once, so that workers that disagree do not take turns.
+    """
+
+    def __init__(self, lake: Commits, timezone: str | None = None) -> None:
         self._lake = lake
+        self._unrecorded_zone = timezone
         self._stored = StoredDigests(lake)
         self._is_further = is_further_host()
         self._written: ProjectDigests | None = None
         interval_s = FETCH_INTERVAL_S if self._is_further else _STORE_INTERVAL_S
-        super().__init__("share the digests of the project", interval_s, _log, delay_s=interval_s)
+        super().__init__("share the digests and the time zone of the project", interval_s, _log, delay_s=interval_s)
 
     def start(self) -> None:
-        if os.environ.get(DIRECTORY_VARIABLE):  # Otherwise there can be no cluster.
+        may_be_in_cluster = bool(os.environ.get(DIRECTORY_VARIABLE))
+        if may_be_in_cluster or self._unrecorded_zone is not None:
             self.check()  # `up` starts the jobs as soon as the worker is ready.
             super().start()
 
@@ -133,6 +139,9 @@ class ProjectWatch(PeriodicCheck):
             own = _read_digests_to_store()
             if own is not None and own != self._stored.read(self._lake.list_positions()):
                 store_own_digests(self._lake)
+            if self._unrecorded_zone is not None:
+                record_timezone(guard_generation(self._lake), self._unrecorded_zone)
+                self._unrecorded_zone = None
 
     def find_difference(self) -> ProjectDifference | None:
         """Return the entry for the status. This does not wait for the lake."""
