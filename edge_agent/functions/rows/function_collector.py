@@ -73,7 +73,7 @@ class FunctionCollector:
         for child in children:
             try:
                 self._check_child(child)
-                yield from self._children.add(child.result, ts_us, child.name)
+                yield from self._children.add(child.result, ts_us, child.name, has_several_samples=len(children) > 1)
             except RejectError as error:
                 self.notes.record_dropped_value(child.name, RejectError(f"child {quote_value(child.name)}: {error}"))
 

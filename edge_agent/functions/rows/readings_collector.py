@@ -4,13 +4,14 @@ For the stream `readings` (`ts`, `name`, and `value` as float64), a call may ret
 
     None                             no rows
     a value                          one reading, named after the function
-    {name: value, ...}               one reading per item, timestamped at the start of the call; also a dataclass
+    {name: value, ...}               one reading per item, at the dict's own time or the call's; also a dataclass
     [(name, value), ...]             the same; any iterable or generator works
     [(ts, name, value), ...]         readings with their own timestamps: Unix times or aware datetimes
     readings(...)                    columns, for thousands of rows that are already in arrays
     child(name, ...)                 any of these for a device behind this one; see `function_collector.py`
 
-`edgewater/protocol/reading_values.py` defines the valid values. Strings go to the stream `readings_text`.
+`edgewater/protocol/reading_values.py` defines the valid values, and `own_times.py` beside it a dict's own time. Strings
+go to the stream `readings_text`.
 
 For any other stream, a mapping or dataclass is one row, and an iterable of them is several rows. A `ts` column is the
 row's timestamp. See `table_collector.py`, and `value_conversion.py` for the column types.
@@ -27,7 +28,8 @@ from __future__ import annotations
 import itertools
 import math
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from edge_agent.functions.api import CALL_ROWS_MAX, Readings, validate_reading_name
@@ -40,7 +42,7 @@ from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
 from .numeric_arrays import MICROSECOND_TIMESTAMPS, is_array_like
 from .table_collector import TableCollector, get_row_fields, is_row
-from .value_conversion import convert_row_timestamp
+from .value_conversion import convert_row_timestamp, find_row_time
 from .value_warnings import ValueWarnings
 
 __all__ = ["BULK_ROWS_MAX", "ReadingsCollector"]
@@ -125,11 +127,14 @@ class ReadingsCollector:
         """The number of buffered rows."""
         return len(self._ts) + self._texts.rows
 
-    def add(self, result: object, ts_us: int, child: str = "") -> Iterator[FunctionBatch]:
+    def add(
+        self, result: object, ts_us: int, child: str = "", *, has_several_samples: bool = False
+    ) -> Iterator[FunctionBatch]:
         """Add the result of a call, and yield the batches that become full.
 
         All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
-        takes either only rows with the name of a `child`, or only rows without.
+        takes either only rows with the name of a `child`, or only rows without. `has_several_samples` says that the
+        call returned more than this result.
         """
         if result is None:
             return iter(())
@@ -137,7 +142,9 @@ class ReadingsCollector:
             return self._add_columns(result, self._convert_times(result.ts, ts_us), child)
         if is_row(result):
             result = get_row_fields(result)
-            self.notes.check_reading_names(result)
+            if "ts" in result or "time" in result or "timestamp" in result:  # This is faster than a loop over the keys.
+                result, ts_us = self._apply_own_time(result, ts_us, has_several_samples)
+            self.notes.check_device_keys(result)
         numbers: list[tuple[int, str, float]] = []
         texts: list[tuple[int, str, str]] = []
         for raw_reading in list(iterate_raw_readings(result, self._function)):
@@ -154,6 +161,20 @@ class ReadingsCollector:
             seen_types.update((READINGS, name, "float64") for _, name, _ in numbers)
             seen_types.update((READINGS, name, "string") for _, name, _ in texts)
         return itertools.chain(self._add_numeric_rows(numbers, child), self._add_text_rows(texts, child))
+
+    def _apply_own_time(
+        self, fields: Mapping[Any, object], clock_us: int, has_several_samples: bool
+    ) -> tuple[Mapping[Any, object], int]:
+        """Return the readings of a dict that has a key for a time, and their timestamp."""
+        own_time = find_row_time(fields, clock_us, has_several_samples=has_several_samples)
+        if own_time is None:
+            self.notes.check_time_keys(fields)
+            return fields, clock_us
+
+        self.notes.hints.pop(own_time.key, None)  # The hint may be from before the clock was set.
+        if isinstance(fields[own_time.key], datetime):  # Unlike a text or a number, it cannot be a reading too.
+            fields = {**fields, own_time.key: None}
+        return fields, own_time.time_us
 
     def _add_text_rows(self, rows: list[tuple[int, str, str]], child: str) -> Iterator[FunctionBatch]:
         for ts, name, text in rows:

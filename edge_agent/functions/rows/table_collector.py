@@ -4,6 +4,9 @@ A value is sent in its own type, and the server decides what fits the table. Onc
 are sent as floats where that is exact. An annotation fixes a column's type, and a value of another type is sent in a
 sibling column (`edgewater/protocol/sibling_columns.py`). A column that is missing from a row is null.
 
+The key `ts` is a row's timestamp. A row without that key gets its own time (`edgewater/protocol/own_times.py`), or else
+the call's.
+
 Guarantees: no value is left out because of an earlier row. One that the wire cannot carry becomes null, and is counted.
 If the result does not have the shape of rows, `TableCollector.add` raises RejectError and keeps none of the call's
 rows.
@@ -24,13 +27,14 @@ from edge_agent.functions.ipc_messages import FunctionBatch
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.columns import ARRAY_TYPECODES
+from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.reading_values import exact_float
 from edgewater.protocol.sibling_columns import OddCell, choose_sibling, fit_declared_type
 from edgewater.protocol.streams import UNSET_CLOCK
 
 from .open_batches import COLUMNS_MAX, VALUE_BYTES, OpenBatches, TypedRow
 from .plain_text import to_plain_text
-from .value_conversion import convert_row_timestamp, convert_value, utf8_size
+from .value_conversion import convert_row_timestamp, convert_value, find_row_time, utf8_size
 from .value_warnings import ValueWarnings
 
 __all__ = ["TableCollector", "get_row_fields", "is_row"]
@@ -96,6 +100,16 @@ def get_annotated_types(kind: type) -> dict[str, str]:
     return column_types
 
 
+def _apply_own_time(raw_row: object, row: TypedRow | None, has_several_samples: bool) -> TypedRow | None:
+    """Return `row` with the time that its column `time` or `timestamp` gives, unless it has the key `ts`."""
+    fields = get_row_fields(raw_row)
+    if row is None or "ts" in fields:
+        return row
+    call_us, values, types, size = row
+    own_time = find_row_time(fields, call_us, has_several_samples=has_several_samples)
+    return row if own_time is None else (own_time.time_us, values, types, size)
+
+
 class TableCollector:
     """Buffers the rows of one stream until they fill a batch."""
 
@@ -108,6 +122,8 @@ class TableCollector:
         self._column_names: set[str] = set()
         self._has_case_variants = False
         """Whether some column names differ only in case."""
+        self._has_time_column = False
+        """Whether some column may date its row. Other functions' rows are not searched for a time."""
         self._annotations: dict[type, dict[str, str]] = {}
 
     @property
@@ -115,17 +131,24 @@ class TableCollector:
         """The number of buffered rows."""
         return self._batches.rows
 
-    def add(self, result: object, ts_us: int, child: str = "") -> Iterator[FunctionBatch]:
+    def add(
+        self, result: object, ts_us: int, child: str = "", *, has_several_samples: bool = False
+    ) -> Iterator[FunctionBatch]:
         """Add the result of a call that started at `ts_us`, and yield the batches that become full.
 
         All rows are validated before the first batch is yielded. The caller must exhaust the iterator. A collector
-        takes either only rows with the name of a `child`, or only rows without.
+        takes either only rows with the name of a `child`, or only rows without. `has_several_samples` says that the
+        call returned more than this result.
         """
         if result is None:
             return iter(())
         saved_columns = set(self._float_columns), set(self._column_names)
         try:
-            rows = [self._validate_row(row, ts_us, child) for row in list(self._iterate_rows(result))]
+            raw_rows = list(self._iterate_rows(result))
+            rows = [self._validate_row(row, ts_us, child) for row in raw_rows]
+            if self._has_time_column:
+                has_several_samples = has_several_samples or len(raw_rows) > 1
+                rows = [_apply_own_time(*pair, has_several_samples) for pair in zip(raw_rows, rows, strict=True)]
         except BaseException:
             self._float_columns, self._column_names = saved_columns
             raise
@@ -319,4 +342,5 @@ class TableCollector:
                 "send what varies as a value, in rows of name and value",
             )
         self._has_case_variants |= any(existing.lower() == lowered for existing in self._column_names)
+        self._has_time_column |= name in OWN_TIME_KEYS
         self._column_names.add(name)

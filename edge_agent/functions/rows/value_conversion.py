@@ -14,19 +14,29 @@ another buffer, list or tuple   float64_array, as array("d")
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import date, datetime
 from typing import Any
 
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
+from edgewater.protocol.own_times import OwnTime, find_own_time, parse_time_with_offset
 from edgewater.protocol.reading_values import as_integer, is_complex, is_numpy_float
 from edgewater.protocol.time_units import datetime_to_us
+from edgewater.system.wall_clock.sync_check import EARLIEST_US
 
 from .numeric_arrays import is_array_like, to_float_array, to_time_array
 from .plain_text import to_plain_text
 from .value_warnings import ValueWarnings
 
-__all__ = ["TypedValue", "convert_row_timestamp", "convert_value", "datetime_to_microseconds", "utf8_size"]
+__all__ = [
+    "TypedValue",
+    "convert_row_timestamp",
+    "convert_value",
+    "datetime_to_microseconds",
+    "find_row_time",
+    "utf8_size",
+]
 
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
@@ -47,8 +57,8 @@ def utf8_size(text: str) -> int:
 def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnings) -> int:
     """Convert a row's timestamp to microseconds since 1970-01-01 UTC. Raise RejectError if it is invalid.
 
-    `value` is a datetime with a time zone, numpy's datetime64 in UTC, or a Unix time whose unit is inferred from its
-    magnitude (see `ValueWarnings.convert_timestamp`).
+    `value` is a datetime with a time zone, a text with an offset, numpy's datetime64 in UTC, or a Unix time whose unit
+    is inferred from its magnitude (see `ValueWarnings.convert_timestamp`).
     """
     if type(value) is float:
         return value_warnings.convert_timestamp(value, clock_us)
@@ -58,13 +68,24 @@ def convert_row_timestamp(value: Any, clock_us: int, value_warnings: ValueWarnin
     if number is None:
         if type(value).__name__ == "datetime64":
             return int(to_time_array(value.reshape(1))[0])
+        if isinstance(value, str) and (time_us := parse_time_with_offset(value)) is not None:
+            return time_us
         if isinstance(value, (bool, str)) or is_complex(value) or not hasattr(value, "__float__"):
-            raise RejectError("is neither a number since 1970 nor a datetime with a time zone")
+            raise RejectError("is not a number since 1970, a datetime with a time zone or a text with an offset")
         try:
             return value_warnings.convert_timestamp(float(value), clock_us)
         except (TypeError, ValueError, OverflowError):
             raise RejectError("is not a valid time") from None
     return value_warnings.convert_timestamp(number, clock_us)
+
+
+def find_row_time(fields: Mapping[Any, object], clock_us: int, *, has_several_samples: bool) -> OwnTime | None:
+    """Return the time that a dict gives for itself, and its key. `clock_us` is the device's time at the call."""
+    own_time = find_own_time(fields, clock_us, has_several_samples=has_several_samples)
+    if own_time is not None and clock_us < EARLIEST_US:
+        # A time near an unset clock is wrong too, and one from before the boot would be neither marked nor corrected.
+        return own_time._replace(time_us=clock_us)
+    return own_time
 
 
 def datetime_to_microseconds(value: datetime) -> int:

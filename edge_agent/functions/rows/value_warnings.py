@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.time_units import (
     TIME_UNITS,
     TimeUnit,
@@ -25,15 +26,12 @@ WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""
 _SECONDS_MIN, _SECONDS_MAX = 1e9, 1e10
-_TIME_HINT = "does not set the time (for that, return tuples of ts, name and value)"
+_TIME_HINT = (
+    "does not set the time (for that, it must be a datetime or a text with an offset, from the last seven days; "
+    "tuples of ts, name and value take any time)"
+)
 _DEVICE_HINT = "does not set the device (for a device behind this one, return child(name, readings))"
-_NAME_HINTS = {
-    "ts": _TIME_HINT,
-    "timestamp": _TIME_HINT,
-    "time": _TIME_HINT,
-    "device": _DEVICE_HINT,
-    "device_id": _DEVICE_HINT,
-}
+_DEVICE_KEYS = ("device", "device_id")
 
 
 def _is_duration(value: object) -> bool:
@@ -81,12 +79,22 @@ class ValueWarnings:
         """A problem that outlasts its call, because a camera may send a picture in only a few of its rows."""
         return next(reversed(self.oversized.values()), "")
 
-    def check_reading_names(self, fields: Mapping[Any, object]) -> None:
-        """Warn of keys that seem meant to say when or where the other readings of a mapping were taken."""
-        for name, hint in _NAME_HINTS.items():
-            if name in fields and name not in self.hints and not (name == "time" and _is_duration(fields[name])):
-                self.hints[name] = f"the key {quote_value(name)} is taken as a reading, and {hint}"
-                self._pending.append(self.hints[name])
+    def check_device_keys(self, fields: Mapping[Any, object]) -> None:
+        """Warn of keys that seem meant to say where the other readings of a mapping were taken."""
+        for name in _DEVICE_KEYS:
+            if name in fields:
+                self._add_hint(name, _DEVICE_HINT)
+
+    def check_time_keys(self, fields: Mapping[Any, object]) -> None:
+        """Warn of keys that seem meant to date a mapping of readings, which has got the time of the call."""
+        for name in OWN_TIME_KEYS:
+            if name in fields and not (name == "time" and _is_duration(fields[name])):
+                self._add_hint(name, _TIME_HINT)
+
+    def _add_hint(self, name: str, hint: str) -> None:
+        if name not in self.hints:
+            self.hints[name] = f"the key {quote_value(name)} is taken as a reading, and {hint}"
+            self.warn_once(("hint", name), self.hints[name])
 
     def convert_timestamp(self, number: float, clock_us: int) -> int:
         """Convert a Unix time of unknown unit to microseconds, and warn if it was in another unit.
