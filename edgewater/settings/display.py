@@ -9,10 +9,10 @@ from edgewater.errors import RejectError, SettingsError
 from edgewater.system.time_zones import check_timezone
 
 from .loading import load_settings, setting
-from .project import find_settings_file, read_project_timezone
+from .project import read_project_timezone
 from .toml_file import TomlFile
 
-__all__ = ["DisplaySettings", "find_local_zone", "load_timezone"]
+__all__ = ["DisplaySettings", "load_timezone"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,9 +36,3 @@ def load_timezone(file: Path | None) -> str | None:
     except RejectError as error:
         location = "" if file is None else f"{TomlFile.read(file).location('display', 'timezone')} "
         raise SettingsError(f"{location}[display] timezone: {error}") from None
-
-
-def find_local_zone(directory: Path | str | None, config: Path | None = None) -> str:
-    """Return the zone in which a command's user sees times: the project's, or else the console's, or else UTC."""
-    file = find_settings_file(config, directory)
-    return read_project_timezone(file) or load_timezone(file) or "UTC"

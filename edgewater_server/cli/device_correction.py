@@ -15,21 +15,20 @@ from typing import TYPE_CHECKING, Any
 
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import SettingsError, quote_value
-from edgewater.settings.display import find_local_zone
 from edgewater.settings.project import find_settings_file
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater_server.cli.device_periods import (
     NAMES_SHOWN,
     add_period_arguments,
-    check_order,
     describe_selection,
-    print_local_period,
+    parse_bounds,
     resolve_devices,
     suggest_device,
 )
 from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.status.reader import open_stack_lake
+from lake.cli.time_options import print_local_period
 
 if TYPE_CHECKING:
     from lake.devices.corrections import Correction
@@ -39,7 +38,6 @@ if TYPE_CHECKING:
 
 __all__ = ["add_correction_command"]
 
-_TIME_FORMATS = "a time such as 2026-03-01T08:00+01:00, an age such as 2h, or a date if the project is in UTC"
 _NUMBER = r"(\d{1,20}(\.\d{0,20})?|\.\d{1,20})([eE][+-]?\d{1,2})?"
 _SCALE = re.compile(rf"[+-]?{_NUMBER}(/{_NUMBER})?")
 _REASONS_TO_STAY = {
@@ -58,11 +56,10 @@ def add_correction_command(commands: Any) -> None:
         "correct-readings",
         _correct_readings,
         "scale or shift the values of a period, or rename a reading",
-        "  edgewater devices correct-readings pump-7 --name flow --scale 0.1"
-        " --from 2026-07-06T00:00+02:00 --to 2026-07-13T00:00+02:00\n"
+        "  edgewater devices correct-readings pump-7 --name flow --scale 0.1 --from 2026-07-06 --to 2026-07-13\n"
         "  edgewater devices correct-readings 'boiler-*' --name temprature --rename temperature\n",
     )
-    add_period_arguments(parser, _TIME_FORMATS, "the name or pattern of the readings to correct; may be repeated")
+    add_period_arguments(parser, "the name or pattern of the readings to correct; may be repeated")
     parser.add_argument("--scale", metavar="FACTOR", help="multiply the values by a number such as 0.1 or 5/9")
     parser.add_argument("--shift", type=float, default=0.0, metavar="N", help="add this to the values, after --scale")
     parser.add_argument("--rename", metavar="NAME", help="give the reading this name, which needs no period")
@@ -73,16 +70,19 @@ def add_correction_command(commands: Any) -> None:
 def _correct_readings(arguments: argparse.Namespace) -> int:
     from edgewater_server.cli.renamed_readings import describe_old_name_uses
     from lake.devices.period_correction import correct_period, plan_correction
+    from lake.project_zone import find_timezone
 
     correction = _parse_correction(arguments)
-    timezone = find_local_zone(arguments.dir)
-    period = _parse_selection(arguments, correction, timezone)
-    subject = describe_selection(period, arguments.devices)
+    settings_file = find_settings_file(None, arguments.dir)
 
     with open_stack_lake(arguments.dir) as lake:
+        timezone = find_timezone(lake, settings_file)
+        period = _parse_selection(arguments, correction, timezone)
+        subject = describe_selection(period, arguments.devices)
+
         snapshot = lake.snapshot(merged=False).with_timezone(timezone)
         selected = plan_correction(snapshot, period, correction, allows_repeat=arguments.again)
-        print_local_period(period, timezone)
+        print_local_period(period.start, period.end, timezone)
         if not selected:
             noun = "numbers" if correction.new_name is None else "rows"
             print(f"There are no {noun} of {subject}.{suggest_device(snapshot, period.devices[0])}")
@@ -94,7 +94,6 @@ def _correct_readings(arguments: argparse.Namespace) -> int:
         _print_unchanged_results(snapshot, selected)
         print("Past alarms keep the old values, and so do the messages that were sent about them.")
         if correction.new_name is not None:
-            settings_file = find_settings_file(None, arguments.dir)
             print("\n".join(describe_old_name_uses(snapshot, selected, correction.new_name, settings_file)))
         _print_counter_steps(snapshot, selected, correction)
         confirm("Correct them?", arguments.yes)
@@ -133,18 +132,13 @@ def _parse_scale(text: str) -> Fraction:
 
 def _parse_selection(arguments: argparse.Namespace, correction: Correction, timezone: str) -> DevicePeriod:
     from lake.devices.period_deletion import DevicePeriod
-    from lake.query.timestamps import parse_unambiguous_time
 
     if not arguments.names:
         raise SettingsError("--name is missing; name the reading to correct")
     if correction.changes_values and None in (arguments.start, arguments.end):
         raise SettingsError("give both --from and --to; they can be left out only to rename a reading")
 
-    now = datetime.now(UTC).replace(microsecond=0)
-    start = None if arguments.start is None else parse_unambiguous_time(arguments.start, now, "--from", timezone)
-    end = None if arguments.end is None else parse_unambiguous_time(arguments.end, now, "--to", timezone)
-    if start is not None and end is not None:
-        check_order(start, end)
+    start, end = parse_bounds(arguments, datetime.now(UTC).replace(microsecond=0), timezone)
     return DevicePeriod(resolve_devices(arguments.dir, arguments.devices), start, end, tuple(arguments.names))
 
 

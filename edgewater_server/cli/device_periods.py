@@ -17,7 +17,9 @@ from edgewater.text.suggestions import find_closest_name
 from edgewater.text.tables import escape_text
 from edgewater_server.cli.device_selection import select_devices
 from edgewater_server.status.reader import open_stack_lake
+from lake.cli.time_options import TIME_FORMATS
 from lake.devices.selector import parse_selector
+from lake.query.timestamps import parse_deletion_time
 
 if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
@@ -26,12 +28,11 @@ if TYPE_CHECKING:
 __all__ = [
     "NAMES_SHOWN",
     "add_period_arguments",
-    "check_order",
     "describe_selection",
     "has_conditions",
+    "parse_bounds",
     "print_counts",
     "print_largest_counts",
-    "print_local_period",
     "resolve_devices",
     "suggest_device",
 ]
@@ -39,21 +40,29 @@ __all__ = [
 NAMES_SHOWN = 10
 
 
-def add_period_arguments(parser: argparse.ArgumentParser, time_formats: str, name_help: str) -> None:
+def add_period_arguments(parser: argparse.ArgumentParser, name_help: str) -> None:
     parser.add_argument(
         "devices",
         nargs="+",
         metavar="device",
         help="ids, patterns with *, ? and [0-9], and conditions such as site=north",
     )
-    parser.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {time_formats}")
+    parser.add_argument("--from", dest="start", metavar="TIME", help=f"the start: {TIME_FORMATS}")
     parser.add_argument("--to", dest="end", metavar="TIME", help="the end, which is not included")
     parser.add_argument("--name", dest="names", action="append", default=[], metavar="PATTERN", help=name_help)
 
 
-def check_order(start: datetime, end: datetime) -> None:
-    if start >= end:
+def parse_bounds(
+    arguments: argparse.Namespace, now: datetime, timezone: str
+) -> tuple[datetime | None, datetime | None]:
+    """Return `--from` and `--to`. Raise RejectError if one is invalid, or they are not in order."""
+    start, end = (
+        None if text is None else parse_deletion_time(text, now, timezone, option, is_confirmed=arguments.yes)
+        for option, text in (("--from", arguments.start), ("--to", arguments.end))
+    )
+    if start is not None and end is not None and start >= end:
         raise RejectError(f"--from ({_format_time(start)}) must be before --to ({_format_time(end)})")
+    return start, end
 
 
 def has_conditions(words: list[str]) -> bool:
@@ -80,19 +89,6 @@ def describe_selection(period: DevicePeriod, words: list[str]) -> str:
     if period.end is not None:
         text += f" to {_format_time(period.end)}"
     return escape_text(text)
-
-
-def print_local_period(period: DevicePeriod, timezone: str) -> None:
-    """Outside UTC, print the period as charts and `edgewater query` show it."""
-    from lake.query.timestamps import format_time_option
-
-    bounds = [
-        f"{word} {format_time_option(moment, timezone).replace('T', ' ')}"
-        for word, moment in (("from", period.start), ("to", period.end))
-        if moment is not None
-    ]
-    if bounds and timezone != "UTC":
-        print(f"In {timezone}, the period is {' '.join(bounds)}.")
 
 
 def print_largest_counts(noun: str, counts: Mapping[str, int]) -> None:

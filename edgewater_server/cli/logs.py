@@ -11,12 +11,16 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import RetryError, StopError, quote_value
 from edgewater.protocol.names import check_device
+from edgewater.settings.project import find_settings_file
 from edgewater_server.cli.gateway import add_gateway_options, fetch_from_gateway, format_local_time
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
+from lake.cli.time_options import TIME_FORMATS
+from lake.query.timestamps import is_local_time, parse_time_option
 
 if TYPE_CHECKING:
     from edgewater_server.status.service_logs import ServiceLogLine
@@ -38,7 +42,7 @@ def add_logs_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater logs` to its parser."""
     parser.description = (
         f"Shows the logs of the stack's services, merged in time order: the last {LINES_SHOWN} lines, or all lines "
-        "since a given time. Times are in this machine's time zone."
+        "since a given time. The lines' times are in this machine's time zone."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
@@ -47,7 +51,7 @@ def add_logs_command(parser: argparse.ArgumentParser) -> None:
     )
     add_gateway_options(parser)
     parser.add_argument("-f", "--follow", action="store_true", help="keep printing new lines until Ctrl-C")
-    parser.add_argument("--since", metavar="TIME", help="start time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
+    parser.add_argument("--since", metavar="TIME", help=f"the start: {TIME_FORMATS}")
     parser.set_defaults(run=_run)
 
 
@@ -87,9 +91,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.since is None:
         _print_lines(read_last_lines(run_dir, services, LINES_SHOWN), width)
     else:
-        from lake.query.timestamps import parse_time_option
-
-        start = parse_time_option(arguments.since, datetime.now(UTC)).astimezone()
+        start = _parse_since(arguments).astimezone()
         _print_lines(read_lines_since(run_dir, services, f"{start:%Y-%m-%d %H:%M:%S}"), width)
     while arguments.follow:
         _print_lines(follower.poll(), width)
@@ -97,12 +99,30 @@ def _run(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _parse_since(arguments: argparse.Namespace) -> datetime:
+    # An age needs no zone, and must work when the logs are read because the lake or the settings are damaged.
+    timezone = _find_zone(arguments.dir) if is_local_time(arguments.since) else "UTC"
+    return parse_time_option(arguments.since, datetime.now(UTC), timezone)
+
+
+def _find_zone(directory: Path) -> str:
+    from lake.commits import open_commits
+    from lake.project_zone import find_timezone
+    from lake.stores.location import locate_lake
+
+    settings_file = find_settings_file(None, directory)
+    location = locate_lake(directory)
+    if location is None:
+        return find_timezone(None, settings_file)
+    with open_commits(location) as lake:
+        return find_timezone(lake, settings_file)
+
+
 def _print_device_log(arguments: argparse.Namespace, device: str) -> int:
     """Print a device's log. With `--follow`, keep polling while the device is offline."""
     from edgewater.text.escaping import escape_text
-    from lake.query.timestamps import parse_time_option
 
-    since_s = parse_time_option(arguments.since, datetime.now(UTC)).timestamp() if arguments.since else 0.0
+    since_s = _parse_since(arguments).timestamp() if arguments.since else 0.0
     fetch_lines = _choose_log_source(arguments, device)
     last_id = ""
     is_offline = False

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.cli.confirmation import add_yes_option, confirm
 from edgewater.errors import RejectError, SettingsError, quote_value
-from edgewater.settings.display import find_local_zone
+from edgewater.settings.project import find_settings_file
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import (
     add_command,
@@ -25,8 +25,8 @@ from lake.cli.shared_options import (
     print_json,
     print_table,
 )
-from lake.cli.time_options import parse_deletion_time
-from lake.query.timestamps import parse_time_option
+from lake.cli.time_options import TIME_FORMATS, print_local_period
+from lake.query.timestamps import parse_deletion_time, parse_time_option
 
 if TYPE_CHECKING:
     from lake.dead_letters.search import DeadLetterFilter
@@ -96,7 +96,7 @@ def add_selection_options(parser: argparse.ArgumentParser, verb: str) -> None:
     _add_filter_options(parser)
 
 
-def parse_selection(arguments: argparse.Namespace) -> DeadLetterFilter:
+def parse_selection(arguments: argparse.Namespace, timezone: str, *, is_confirmed: bool = False) -> DeadLetterFilter:
     """Return the filter. Raise SettingsError unless exactly one of ids, a filter and `--all` is given."""
     from lake.dead_letters.search import DeadLetterFilter
 
@@ -107,8 +107,7 @@ def parse_selection(arguments: argparse.Namespace) -> DeadLetterFilter:
 
     since = None
     if arguments.since is not None:
-        timezone = find_local_zone(arguments.dir, getattr(arguments, "config", None))
-        since = parse_deletion_time(arguments.since, datetime.now(UTC), "--since", timezone)
+        since = parse_deletion_time(arguments.since, datetime.now(UTC), timezone, "--since", is_confirmed=is_confirmed)
     return DeadLetterFilter(arguments.device, arguments.job, since, arguments.mapping, arguments.other)
 
 
@@ -123,7 +122,7 @@ def _add_filter_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
     parser.add_argument("--mapping", metavar="NAME", help="only dead letters that this mapping rejected")
     parser.add_argument("--other", action="store_true", help="only dead letters that no job or mapping rejected")
-    parser.add_argument("--since", metavar="TIME", help="only since this time: 30min, 2h, 7d ago, or 2026-01-01T00:00Z")
+    parser.add_argument("--since", metavar="TIME", help=f"only since {TIME_FORMATS}")
 
 
 def add_limit_option(parser: argparse.ArgumentParser, default: int) -> None:
@@ -143,9 +142,15 @@ def _parse_limit(text: str) -> int:
 def _run_list(arguments: argparse.Namespace) -> None:
     from lake.dead_letters.details import format_time
     from lake.dead_letters.search import DeadLetterFilter, list_dead_letters, summarize_reason
+    from lake.project_zone import find_timezone
 
-    snapshot = open_selected_commits(arguments).snapshot()
-    since = None if arguments.since is None else parse_time_option(arguments.since, datetime.now(UTC))
+    lake = open_selected_commits(arguments)
+    snapshot = lake.snapshot()
+    since = None
+    if arguments.since is not None:
+        timezone = find_timezone(lake, find_settings_file(None, arguments.dir))
+        since = parse_time_option(arguments.since, datetime.now(UTC), timezone)
+
     letter_filter = DeadLetterFilter(arguments.device, arguments.job, since, arguments.mapping, arguments.other)
     letters, total = list_dead_letters(snapshot, letter_filter, arguments.limit)
     if arguments.json:
@@ -203,10 +208,14 @@ def _run_show(arguments: argparse.Namespace) -> None:
 def _run_discard(arguments: argparse.Namespace) -> None:
     from lake.dead_letters.discard import build_id_condition, discard_dead_letters
     from lake.dead_letters.search import build_filter_condition, count_dead_letters
+    from lake.project_zone import find_timezone
     from lake.user_transactions.commit import commit_pending_rows
 
-    letter_filter = parse_selection(arguments)
     with open_selected_commits(arguments) as lake:
+        timezone = find_timezone(lake, find_settings_file(None, arguments.dir))
+        letter_filter = parse_selection(arguments, timezone, is_confirmed=arguments.yes)
+        print_local_period(letter_filter.since, None, timezone)
+
         commit_pending_rows(lake)
         snapshot = lake.snapshot(held=False)
         if arguments.ids:

@@ -1,19 +1,22 @@
-"""Read the time options of commands that delete or replace data."""
+"""Describe the time options of commands: their forms for the help, and the selected period for a prompt."""
 
 from __future__ import annotations
 
-import sys
 from datetime import datetime
 
-from edgewater.text.durations import Purpose
-from lake.query.timestamps import explain_utc_day, parse_time_option
+from lake.query.timestamps import format_time_option
 
-__all__ = ["parse_deletion_time"]
+__all__ = ["TIME_FORMATS", "print_local_period"]
+
+TIME_FORMATS = "an age such as 2h, 2026-03-01T08:00+01:00, or a day in the project's zone: 2026-03-01, today, yesterday"
 
 
-def parse_deletion_time(text: str, now: datetime, option: str, timezone: str) -> datetime:
-    """Parse `option`, refusing an age such as `6M`. For a day, print when it starts in the user's `timezone`."""
-    moment = parse_time_option(text, now, option, Purpose.DELETION)
-    if note := explain_utc_day(text, now, option, timezone):
-        print(f"note: {note}", file=sys.stderr)
-    return moment
+def print_local_period(start: datetime | None, end: datetime | None, timezone: str) -> None:
+    """Outside UTC, print the period as charts and `edgewater query` show it."""
+    bounds = [
+        f"{word} {format_time_option(moment, timezone).replace('T', ' ')}"
+        for word, moment in (("from", start), ("to", end))
+        if moment is not None
+    ]
+    if bounds and timezone != "UTC":
+        print(f"In {timezone}, the period is {' '.join(bounds)}.")

@@ -45,11 +45,11 @@ class SnapshotReader:
         self._history_id = object()
 
     def snapshot(
-        self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True
+        self, at: int | str | datetime | None = None, *, held: bool = True, merged: bool = True, at_zone: str = "UTC"
     ) -> InternalSnapshot:
         """See `Commits.snapshot()`."""
         now_us = self._clock.time_us()
-        target = parse_snapshot_selector(at, now_us) if isinstance(at, str) else at
+        target = parse_snapshot_selector(at, now_us, at_zone) if isinstance(at, str) else at
         # Read the uncommitted rows before the transaction log. If they are committed in between, the published snapshot
         # has them instead.
         uncommitted = self._uncommitted.read() if held and at is None else []

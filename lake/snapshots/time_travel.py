@@ -16,17 +16,17 @@ from lake.transaction_log.log_state import LogState, PublishedSnapshot, TableSta
 __all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
 
 
-def parse_snapshot_selector(text: str, now_us: int) -> int | datetime:
+def parse_snapshot_selector(text: str, now_us: int, timezone: str = "UTC") -> int | datetime:
     """Parse a bare number as a transaction, and anything else as a point in time such as `10 minutes ago`.
 
-    Relative times count back from `now_us`. Raise RejectError for anything else.
+    Relative times count back from `now_us`, and days are local in `timezone`. Raise RejectError for anything else.
     """
     text = text.strip()
     if text.isdecimal():
         return int(text)
 
     try:
-        return parse_point_in_time(text, us_to_datetime(now_us), "the snapshot at")
+        return parse_point_in_time(text, us_to_datetime(now_us), timezone, "the snapshot at")
     except OverflowError:
         raise RejectError(f"{quote_value(text)} is too long ago; there was no snapshot then") from None
     except MissingZoneError:

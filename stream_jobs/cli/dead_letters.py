@@ -80,15 +80,17 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
 
 def _run_replay(arguments: argparse.Namespace) -> int:
     from lake.dead_letters.search import get_dead_letter, is_of_stateful_step, list_dead_letters
+    from lake.project_zone import find_timezone
     from stream_jobs.jobs.loader import load_job
 
-    letter_filter = parse_selection(arguments)
     timezone = read_project_timezone(arguments.config)
     if arguments.jobs:
         _check_host(arguments)
     given_jobs = [load_job(file, timezone, with_version=True) for file in arguments.jobs]
 
     with open_selected_commits(arguments) as commits:
+        settings_file = find_settings_file(arguments.config, arguments.dir)
+        letter_filter = parse_selection(arguments, find_timezone(commits, settings_file))
         snapshot = commits.snapshot()
         if arguments.ids:
             ids = dict.fromkeys(arguments.ids)

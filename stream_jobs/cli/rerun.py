@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from edgewater.errors import StopError
-from edgewater.settings.display import find_local_zone
 from edgewater.settings.project import find_settings_file, read_project_timezone
+from edgewater.text.durations import Purpose
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from edgewater.text.units import format_duration
+from lake.cli.time_options import TIME_FORMATS
 from stream_jobs.cli.lake_option import add_lake_option, check_first_host
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ def add_rerun_command(commands: Any, directory: str) -> None:
     )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     add_lake_option(rerun, directory)
-    rerun.add_argument("--from", dest="since", metavar="TIME", help="keep earlier results; a date means midnight UTC")
+    rerun.add_argument("--from", dest="since", metavar="TIME", help=f"keep the results before {TIME_FORMATS}")
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     add_accept_failures_option(rerun)
     rerun.set_defaults(run=_run_backfill)
@@ -83,29 +84,32 @@ def add_accept_failures_option(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_backfill(arguments: argparse.Namespace) -> int:
-    from lake.cli.time_options import parse_deletion_time
     from lake.commits import open_commits
     from lake.dead_letters.search import summarize_reason
+    from lake.project_zone import find_timezone
+    from lake.query.timestamps import parse_time_option
     from lake.stores.location import locate_lake
     from stream_jobs.jobs.loader import load_job
 
     if not arguments.diff:
         check_first_host(arguments.dir, "edgewater jobs rerun")
-    job = load_job(arguments.file, read_project_timezone(find_settings_file(None, arguments.dir)), with_version=True)
+    settings_file = find_settings_file(None, arguments.dir)
+    job = load_job(arguments.file, read_project_timezone(settings_file), with_version=True)
     if not job.stateful_steps:
         raise StopError(
             f"job {job.name} has no step with key= or stored=True: SQL tables already include past rows, and other "
             "steps cannot be backfilled; give such a step stored=True and a new table"
         )
 
-    since = None
-    if arguments.since is not None:
-        since = parse_deletion_time(arguments.since, datetime.now(UTC), "--from", find_local_zone(arguments.dir))
-
-    options = RerunOptions(
-        directory=arguments.dir, since=since, is_preview=arguments.diff, accepts_failures=arguments.accept_failures
-    )
     with open_commits(locate_lake(arguments.dir) or arguments.dir) as lake:
+        since = None
+        if arguments.since is not None:
+            timezone = find_timezone(lake, settings_file)
+            since = parse_time_option(arguments.since, datetime.now(UTC), timezone, "--from", Purpose.DELETION)
+
+        options = RerunOptions(
+            directory=arguments.dir, since=since, is_preview=arguments.diff, accepts_failures=arguments.accept_failures
+        )
         outcome = rerun_steps(lake, job, options)
     if outcome.remedy and not arguments.diff:
         raise StopError(f"nothing was replaced; {outcome.remedy}")

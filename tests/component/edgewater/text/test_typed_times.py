@@ -50,12 +50,12 @@ text                   | flag   setting decorator alarm  retention since     del
 1d 2h                  | -      -       -         -      -         -         -        -          -        receipt
 +2h                    | -      -       -         -      -         -         -        -          -        receipt
 nan                    | -      -       -         -      -         -         -        -          -        receipt
-yesterday              | -      -       -         -      -         26T00:00  26T00:00 -          -        receipt
-2026-10-20             | -      -       -         -      -         20T00:00  20T00:00 -          19T22:00 19T22:00
+yesterday              | -      -       -         -      -         25T23:00  25T23:00 25T23:00   -        receipt
+2026-10-20             | -      -       -         -      -         19T22:00  19T22:00 19T22:00   19T22:00 19T22:00
 2026-10-20T08:00Z      | -      -       -         -      -         20T08:00  20T08:00 20T08:00   20T08:00 20T08:00
 2026-10-20T08:00+05:30 | -      -       -         -      -         20T02:30  20T02:30 20T02:30   20T02:30 20T02:30
-2026-10-20 08:00       | -      -       -         -      -         -         -        -          20T06:00 20T06:00
-2026-10-26 08:00       | -      -       -         -      -         -         -        -          26T07:00 26T07:00
+2026-10-20 08:00       | -      -       -         -      -         20T06:00  20T06:00 20T06:00   20T06:00 20T06:00
+2026-10-26 08:00       | -      -       -         -      -         26T07:00  26T07:00 26T07:00   26T07:00 26T07:00
 20 Oct 2026 08:00      | -      -       -         -      -         -         -        -          20T06:00 20T06:00
 10/11/2026 08:00       | -      -       -         -      -         -         -        -          -        receipt
 2026-10-32             | -      -       -         -      -         -         -        -          -        receipt
@@ -236,23 +236,6 @@ def test_command_that_deletes_or_replaces_data_refuses_capital_m_and_says_what_t
     _write_job()
     assert main([*command.split(), "6M"]) == 1
     assert "'6M' could mean minutes or months; write 6min for minutes, or 180d for months" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize("command", DELETING_COMMANDS)
-def test_command_that_takes_a_date_as_utc_says_how_to_write_local_midnight(project, capsys, command):
-    _write_job()
-    option = command.split()[-1]
-    words = command.replace("2y", "2001-01-01T00:00Z").split()
-    assert main([*words, "2026-02-01"]) == 0
-    assert (
-        f"note: {option} 2026-02-01 means midnight UTC, which is 2026-02-01T01:00+01:00 in Europe/Vienna; "
-        f"for local midnight, write {option} 2026-02-01T00:00+01:00\n"
-    ) in capsys.readouterr().err
-
-    assert main([*words, "2026-02-01T00:00+01:00"]) == 0
-    _write("edgewater.toml", '[project]\ntimezone = "Europe/London"\n')
-    assert main([*words, "2026-02-01"]) == 0
-    assert "midnight" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -228,17 +228,17 @@ def test_correction_above_the_memory_budget_suggests_shorter_periods(data_lake, 
     correct(f"anna --name a {period(0, 150)} --scale 2 --yes")
 
 
-def test_outside_utc_a_day_needs_an_offset_and_both_previews_have_local_times(data_lake, correct, tmp_path, capsys):
+def test_outside_utc_yes_needs_an_offset_and_both_previews_have_local_times(data_lake, correct, tmp_path, capsys):
     (tmp_path / "edgewater.toml").write_text('[project]\ntimezone = "Europe/Berlin"\n')
     (tmp_path / "edgewater.toml").chmod(0o644)
     command = "anna --name a --scale 2 --to 2100-01-01T00:00Z --from"
-    assert "write --from 2020-07-06T00:00+02:00" in correct(f"{command} 2020-07-06", status=1)
-    assert "write --from 2020-01-06T08:30+01:00" in correct(f"{command} 2020-01-06T08:30", status=1)
-    assert "has no offset" in correct(f"{command} yesterday", status=1)
+    assert "write --from 2020-07-06T00:00+02:00" in correct(f"{command} 2020-07-06 --yes", status=1)
+    assert "write --from 2020-01-06T08:30+01:00" in correct(f"{command} 2020-01-06T08:30 --yes", status=1)
+    assert "has no offset" in correct(f"{command} yesterday --yes", status=1)
 
-    local_period = "In Europe/Berlin, the period is from 2020-07-06 02:00+02:00 to 2100-01-01 01:00+01:00."
-    assert local_period in correct(f"{command} 2020-07-06T00:00Z", status=1)
-    assert main(["devices", "delete-readings", "anna", "--from", "2020-07-06", "--to", "2100-01-01"]) == 1
+    local_period = "In Europe/Berlin, the period is from 2020-07-06 00:00+02:00 to 2100-01-01 01:00+01:00."
+    assert local_period in correct(f"{command} 2020-07-06", status=1)
+    assert main(["devices", "delete-readings", "anna", "--from", "2020-07-06", "--to", "2100-01-01T00:00Z"]) == 1
     assert local_period in capsys.readouterr().out
 
 

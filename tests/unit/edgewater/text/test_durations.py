@@ -32,7 +32,7 @@ def test_duration_means_the_same_in_jobs_settings_retention_and_options(text, se
     assert convert_setting(float, "kept_s", text, "here") == seconds
     assert convert_setting(int, "kept_ms", text, "here") == seconds * 1000
     assert parse_retention(f"readings={text}") == {"readings": seconds}
-    assert parse_time_option(text, NOW) == start
+    assert parse_time_option(text, NOW, "UTC") == start
     assert parse_snapshot_selector(f"{text} ago", int(NOW.timestamp()) * 10**6) == start
 
 

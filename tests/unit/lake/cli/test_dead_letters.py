@@ -174,16 +174,20 @@ def test_discard_deletes_the_selection_only_after_a_confirmation(
 
 def test_since_accepts_a_time_or_an_age() -> None:
     now = datetime(2026, 1, 2, tzinfo=UTC)
-    assert parse_time_option("2h", now) == now - timedelta(hours=2)
-    assert parse_time_option("30min", now) == parse_time_option("30 min ago", now) == now - timedelta(minutes=30)
-    assert parse_time_option("1.5d", now) == now - timedelta(days=1.5)
-    assert parse_time_option("2026-01-01T00:00Z", now) == datetime(2026, 1, 1, tzinfo=UTC)
-    assert now - timedelta(days=2) < parse_time_option("yesterday", now) <= now - timedelta(days=1)
+    assert parse_time_option("2h", now, "UTC") == now - timedelta(hours=2)
+    assert (
+        parse_time_option("30min", now, "UTC")
+        == parse_time_option("30 min ago", now, "UTC")
+        == now - timedelta(minutes=30)
+    )
+    assert parse_time_option("1.5d", now, "UTC") == now - timedelta(days=1.5)
+    assert parse_time_option("2026-01-01T00:00Z", now, "UTC") == datetime(2026, 1, 1, tzinfo=UTC)
+    assert now - timedelta(days=2) < parse_time_option("yesterday", now, "UTC") <= now - timedelta(days=1)
     for wrong in ("once", "2026-13-01", "", "5 months"):
         with pytest.raises(RejectError, match=r"--since .*; or how long ago, as 30min, 2h or 7d"):
-            parse_time_option(wrong, now)
-    with pytest.raises(RejectError, match="before the calendar begins"):
-        parse_time_option("99999999999d", now)
+            parse_time_option(wrong, now, "UTC")
+    with pytest.raises(RejectError, match="outside the calendar"):
+        parse_time_option("99999999999d", now, "UTC")
 
 
 @pytest.mark.parametrize(

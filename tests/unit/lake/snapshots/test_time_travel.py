@@ -69,14 +69,14 @@ def test_invalid_selector_is_rejected_with_the_valid_formats(text: str, reason: 
 )
 def test_at_and_since_read_a_time_alike(text: str, meant: datetime) -> None:
     assert parse_snapshot_selector(text, NOW_US) == meant
-    assert parse_time_option(text, NOW) == meant
+    assert parse_time_option(text, NOW, "UTC") == meant
 
 
 def test_time_that_its_zone_moves_out_of_the_calendar_is_rejected() -> None:
     with pytest.raises(RejectError, match="too long ago"):
         parse_snapshot_selector("0001-01-01T00:00+01:00", NOW_US)
-    with pytest.raises(RejectError, match="before the calendar begins"):
-        parse_time_option("0001-01-01T00:00+01:00", NOW)
+    with pytest.raises(RejectError, match="outside the calendar"):
+        parse_time_option("0001-01-01T00:00+01:00", NOW, "UTC")
 
 
 def test_record_time_is_formatted_in_utc_even_if_out_of_range() -> None:
