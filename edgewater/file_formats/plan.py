@@ -190,6 +190,8 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The keys of the series that run through a repeated daylight saving hour in the other direction."""
     twice: tuple[int, ...] = ()
     """The days (since 1970) whose repeated hour occurs twice in the file. Only descending series use it."""
+    paired_series: tuple[str, ...] = ()
+    """The keys of the series that are sorted by local time, and have each time of a repeated hour twice in a row."""
     folds_by_name: bool = False
     """Whether the repeated hour is resolved for each device and name in long format, and not just for each device."""
     first_unclear_line: int = 0
@@ -203,7 +205,7 @@ class TimePlan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def series_order(self) -> SeriesOrder:
-        return SeriesOrder(self.descending, self.opposite_series, self.twice)
+        return SeriesOrder(self.descending, self.opposite_series, self.twice, self.paired_series)
 
 
 class FilePosition(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,8 @@
 """Tell the two occurrences of autumn's repeated hour apart, by the order of each series' local times.
 
-The second occurrence starts where a series steps back in time, or where hourly rows have the same time twice.
-`series_directions.py` finds out which series run backwards. Imports, replays and mappings share this rule.
+The second occurrence starts where a series steps back in time, or where hourly rows have the same time twice. In a
+file that is sorted by local time, the two alternate instead. `series_directions.py` finds out which series run
+backwards, and which alternate. Imports, replays and mappings share this rule.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ class SeriesOrder(NamedTuple):
     opposite_series: tuple[str, ...] = ()
     twice: tuple[int, ...] = ()
     """The days (since 1970) that have both occurrences. Only descending series use it."""
+    paired_series: tuple[str, ...] = ()
+    """The series that are sorted by local time, so that two equal times are one of each occurrence."""
 
 
 class RepeatedHour:
@@ -35,6 +38,8 @@ class RepeatedHour:
         self._offsets = offsets
         self._order = order
         self._opposite_series = frozenset(order.opposite_series)
+        self._paired_series = frozenset(order.paired_series)
+        self._last_pair_us: dict[str, int] = {}
         self.states: dict[str, SeriesState] = {}
         self.twice: set[int] = set()
         """The days on which a series has gone through both occurrences."""
@@ -44,6 +49,10 @@ class RepeatedHour:
         """For each series, its steps forward minus its steps back between two times of a repeated hour."""
         self.steps_around = Counter[str]()
         """The same for its steps into and out of that hour, whose direction is certain."""
+        self.directions_inside: set[tuple[str, int]] = set()
+        """Each series with each direction (1, 0 or -1) in which it has stepped inside a repeated hour."""
+        self.pairs = Counter[str]()
+        """For each series, the times of a repeated hour that two successive rows have in the same occurrence."""
 
     def is_descending(self, key: str) -> bool:
         return self._order.descending != (key in self._opposite_series)
@@ -65,11 +74,14 @@ class RepeatedHour:
         direction = (local_us > last_us) - (local_us < last_us)
         if was_repeated and is_repeated:
             self.steps_inside[key] += direction
+            self.directions_inside.add((key, direction))
         elif is_same_day and (was_repeated or is_repeated):
             self.steps_around[key] += direction
 
         if not is_repeated:
             fold = 0
+        elif key in self._paired_series:
+            fold = int((local_us == last_us) != self.is_descending(key))
         elif was_repeated:
             fold = self._step_inside(key, local_us, last_state)
         else:
@@ -89,4 +101,8 @@ class RepeatedHour:
             fold = 0 if is_descending else 1
             self.has_extra_steps |= fold == last_fold
             return fold
+
+        if local_us == last_us and self._last_pair_us.get(key) != local_us:
+            self._last_pair_us[key] = local_us
+            self.pairs[key] += 1
         return last_fold

@@ -15,6 +15,7 @@ from edgewater.text.plurals import count_of
 
 from .ambiguity import Answer
 from .columns import IDENTIFIER_COLUMN_NAMES, AmbiguousFileError, ClassifiedColumn, FileColumns
+from .numeric_timestamps import spells_dates
 
 __all__ = ["NO_INTERVAL", "DayInterval", "detect_day_interval"]
 
@@ -91,7 +92,10 @@ def detect_day_interval(columns: FileColumns, chosen: Sequence[ClassifiedColumn]
 def _has_repeated_dates(columns: FileColumns, column: ClassifiedColumn) -> bool:
     """Return True if the column has dates without a time of day, and they repeat over several rows."""
     cells = columns.cells(column)
-    if not column.is_kind("day") and not column.is_numeric:
+    if column.is_numeric:
+        if not spells_dates(columns.numbers(column)):
+            return False
+    elif not column.is_kind("day"):
         midnight = re.compile(r".*[ T]0?0[:.]00([:.]00([.,]0+)?)?")
         if not column.is_kind("moment") or not all(map(midnight.fullmatch, cells)):
             return False

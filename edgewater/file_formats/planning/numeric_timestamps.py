@@ -20,7 +20,7 @@ from .ambiguity import Answer
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 from .compact_times import is_named_as_date
 
-__all__ = ["NumericTimeDetector", "TimeScale"]
+__all__ = ["NumericTimeDetector", "TimeScale", "spells_dates"]
 
 _SPREADSHEET_ZERO_US = -25_569 * DAY_US
 """1899-12-30, from which spreadsheets count days."""
@@ -97,7 +97,9 @@ class NumericTimeDetector:
                 )
             return TimeScale(unit, _epoch_for_unit(unit))
 
-        if _is_compact(column.number_examples, (8, 10, 12, 14)) or self.is_year(column):
+        # A single Unix time, such as 2003121408, can look like a date and an hour.
+        is_compact = _is_compact(column.number_examples, (8, 10, 12, 14)) and (not cells or spells_dates(cells))
+        if is_compact or self.is_year(column):
             return TimeScale()  # Digits such as 20240313 spell a date and count nothing.
 
         unit = _unit_by_magnitude(column.number_examples)
@@ -198,6 +200,12 @@ def _are_rounded(cells: Sequence[str], unit: str) -> bool:
     digits = max(len(match[1] + match[2]) for match in matches if match is not None)
     exponent = max(int(match[3]) for match in matches if match is not None)
     return digits <= exponent - {"ms": 3, "us": 6, "ticks": 7, "ns": 9}.get(unit, 0)
+
+
+def spells_dates(numbers: Sequence[str]) -> bool:
+    """Return True if most of the numbers are dates such as 20240313 or 2024031308, which count nothing."""
+    distinct = {*numbers}
+    return 2 * sum(_is_compact([number], (8, 10, 12, 14)) for number in distinct) > len(distinct)
 
 
 def _is_compact(cells: Sequence[str], lengths: Sequence[int]) -> bool:

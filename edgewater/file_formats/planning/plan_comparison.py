@@ -52,6 +52,10 @@ def _describe_order(plan: Plan) -> str:
     return "newest first" if plan.time.descending else "oldest first"
 
 
+def _describe_pairs(plan: Plan) -> str:
+    return "two hours" if plan.time.paired_series else "one hour"
+
+
 def describe_plan_change(old: Plan, new: Plan) -> str:
     """Name the decision that is most likely to explain why two plans give other readings."""
     if (old.time.first_unclear_line, old.time.has_lists) != (new.time.first_unclear_line, new.time.has_lists):
@@ -63,6 +67,7 @@ def describe_plan_change(old: Plan, new: Plan) -> str:
         ("the order of dates", old.time.order or new.time.order, new.time.order),
         ("the unit of times", old.time.unit, new.time.unit),
         ("the order of rows", _describe_order(old), _describe_order(new)),
+        ("the meaning of equal times in autumn", _describe_pairs(old), _describe_pairs(new)),
     ]
 
     old_columns = {column.index: column for column in old.columns}

@@ -20,7 +20,7 @@ from typing import Protocol
 import msgspec
 
 from edgewater.errors import SettingsError, StopError, quote_value
-from edgewater.file_formats.plan import FileOptions, FilePosition, Plan, TableFormat
+from edgewater.file_formats.plan import FileOptions, FilePosition, Plan, TableFormat, TimePlan
 from edgewater.file_formats.planning.assumed_zone import assume_zone
 from edgewater.file_formats.reading.arrow_cells import integer_range
 from edgewater.file_formats.reading.blocks import Block, blocks
@@ -32,6 +32,7 @@ from edgewater.file_formats.reading.row_source import RowSource
 from edgewater.file_formats.reading.timestamp_parser import TimestampParser
 from edgewater.protocol.fixed_phrases import format_zone_note
 from edgewater.system.clock import SystemClock
+from edgewater.system.repeated_hour import RepeatedHour
 from edgewater.system.series_directions import SeriesDirections
 from edgewater.text.plurals import count_of
 
@@ -46,6 +47,7 @@ from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
 from .encoding_question import ask_about_encoding
 from .own_exports import read_workbook_zone
+from .row_order import add_row_order
 from .table_detection import check_single_table, detect_table
 
 __all__ = ["FileSource", "plan_file"]
@@ -235,15 +237,13 @@ def _add_time_range(path: Path, plan: Plan, stats: _TimestampStats | None = None
             "write them as 2024-03-13 08:00:00, or choose other columns with --time"
         )
 
-    order = stats.directions.find_order(times.local_times.repeated_hour)
-    time = msgspec.structs.replace(plan.time, descending=order.descending, opposite_series=order.opposite_series)
+    def scan(time: TimePlan) -> RepeatedHour:
+        return _scan_timestamps(path, msgspec.structs.replace(plan, time=time)).times.local_times.repeated_hour
+
+    time = add_row_order(plan.time, stats.directions, times.local_times.repeated_hour, scan)
     if time != plan.time:
-        # Only a pass in the right directions shows on which days the repeated hour occurs twice.
-        stats = _scan_timestamps(path, msgspec.structs.replace(plan, time=time))
-        time = msgspec.structs.replace(time, twice=tuple(sorted(stats.times.local_times.repeated_hour.twice)))
         plan = msgspec.structs.replace(plan, time=time)
-        if time.twice:
-            stats = _scan_timestamps(path, plan)
+        stats = _scan_timestamps(path, plan)
     return msgspec.structs.replace(plan, row_count=stats.rows, first_us=stats.first, last_us=stats.last), stats.sample
 
 
