@@ -42,11 +42,27 @@ def add_load_command(commands: argparse._SubParsersAction[argparse.ArgumentParse
     parser.add_argument(
         "--decimal", default="", choices=(".", ","), metavar="SIGN", help="the decimal separator (default: detected)"
     )
+    parser.add_argument(
+        "--date-order",
+        default="",
+        choices=("dmy", "mdy"),
+        metavar="ORDER",
+        help="field order in dates such as 03/04/2024: dmy or mdy",
+    )
+    parser.add_argument(
+        "--timezone",
+        default="",
+        metavar="NAME",
+        help="zone of times without an offset, such as Europe/Berlin (default: the project's, or UTC)",
+    )
 
 
 def _run_load(arguments: argparse.Namespace) -> None:
     from edgewater.file_formats import FileOptions
+    from edgewater.file_formats.reading.local_times import parse_timezone
+    from edgewater.settings.project import find_settings_file
     from lake.file_tables.arrow_table import read_arrow_table
+    from lake.project_zone import find_timezone
     from lake.refresh.reloading import may_have_been_loaded, reload_table
     from lake.snapshot import unwrap_snapshot
     from lake.tables.schema import BUILTIN_TABLES
@@ -54,8 +70,17 @@ def _run_load(arguments: argparse.Namespace) -> None:
 
     name: str = arguments.table
     options = FileOptions(
-        sheet=arguments.sheet, encoding=arguments.encoding, delimiter=arguments.delimiter, decimal=arguments.decimal
+        sheet=arguments.sheet,
+        encoding=arguments.encoding,
+        delimiter=arguments.delimiter,
+        decimal=arguments.decimal,
+        date_order=arguments.date_order,
+        timezone=arguments.timezone,
     )
+    parse_timezone(options.timezone)
+    with open_selected_commits(arguments) as commits:
+        project_zone = find_timezone(commits, find_settings_file(None, arguments.dir))
+
     with open_selected_lake(arguments) as lake:
         snapshot = unwrap_snapshot(lake.snapshot())
         check_user_append(snapshot, name)
@@ -66,7 +91,7 @@ def _run_load(arguments: argparse.Namespace) -> None:
         if types and not arguments.replace:
             raise RejectError(f"there is a table {name} already; add --replace to overwrite it")
         texts = {column for column, kind in types.items() if kind == "string"}
-        rows, notes = read_arrow_table(arguments.file, options, texts)
+        rows, notes = read_arrow_table(arguments.file, options, texts, project_zone)
         for note in [*notes, *_describe_padded_texts(rows)]:
             print(escape_text(note))
         for field in rows.schema:

@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.file_formats import FileOptions
+from edgewater.file_formats.planning.own_exports import read_workbook_zone
 from edgewater.file_formats.reading.compression import detect_file_type
 from edgewater.limits import MIB
 from edgewater.text.plurals import count_of
@@ -27,10 +28,13 @@ FILE_BYTES_MAX = 512 * MIB
 _CHUNK_CELLS = 100_000
 
 
-def read_arrow_table(path: Path, options: FileOptions, text_columns: Collection[str]) -> tuple[pa.Table, list[str]]:
+def read_arrow_table(
+    path: Path, options: FileOptions, text_columns: Collection[str], default_zone: str
+) -> tuple[pa.Table, list[str]]:
     """Return the table, and notes on what was assumed. Except in Parquet, the columns in `text_columns` stay text.
 
-    Raise StopError if the file cannot be read, and RejectError if it is too large or is not a table.
+    `default_zone` applies to times for which neither the file nor `options` names a zone.
+    Raise StopError if the file cannot be read, and RejectError if it is too large, ambiguous or not a table.
     """
     try:
         if path.stat().st_size > FILE_BYTES_MAX:
@@ -48,7 +52,9 @@ def read_arrow_table(path: Path, options: FileOptions, text_columns: Collection[
             raise RejectError(f"{path}:{table.header_line}: the column {quote_value(name)} is there twice; rename one")
         if name or pc.max(pc.binary_length(cells)).as_py():
             strings[name or f"column {number}"] = cells
-    return convert_columns(strings, table.delimiter, options.decimal, text_columns, table.notes), table.notes
+
+    zone = read_workbook_zone(path) or default_zone
+    return convert_columns(strings, table.delimiter, options, text_columns, table.notes, default_zone=zone), table.notes
 
 
 def _read_columns(path: Path, table: FileTable) -> list[pa.Array]:

@@ -14,7 +14,8 @@ from collections.abc import Collection, Mapping
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from edgewater.errors import quote_value
+from edgewater.errors import RejectError, quote_value
+from edgewater.file_formats import FileOptions
 from edgewater.file_formats.reading.arrow_cells import ArrowCells
 from edgewater.file_formats.reading.number_formats import (
     MISSING_MARKERS,
@@ -24,6 +25,7 @@ from edgewater.file_formats.reading.number_formats import (
     is_number,
     normalize_number,
 )
+from lake.file_tables.time_columns import TimeColumns
 
 __all__ = ["convert_columns"]
 
@@ -34,9 +36,6 @@ _OTHER_FLOAT = re.compile(r"[+-]?(9+([.,]9*)?e[+-]?9+|inf|infinity)", re.IGNOREC
 """Matches shapes such as that of 12E4, which are numbers only beside others."""
 _GROUPED = re.compile(r"[+-]?9+([^9.,eE]9{3})+|[+-]?9+([.,]9{3}){2,}")
 """Matches shapes such as those of 123 456 and 192.168.100.200, which are numbers only beside one with a fraction."""
-_DATE = re.compile(r"9999-99-99")
-_LOCAL_TIME = re.compile(r"9999-99-99[T ]99:99(:99(\.9+)?)?")
-_ZONED_TIME = re.compile(_LOCAL_TIME.pattern + r"(Z|[+-]99(:?99)?)")
 
 
 class _Column:
@@ -68,28 +67,46 @@ def _is_numeric(shape: str) -> bool:
 
 
 def convert_columns(
-    strings: Mapping[str, pa.Array], delimiter: str, decimal: str, text_columns: Collection[str], notes: list[str]
+    strings: Mapping[str, pa.Array],
+    delimiter: str,
+    options: FileOptions,
+    text_columns: Collection[str],
+    notes: list[str],
+    *,
+    default_zone: str,
 ) -> pa.Table:
     """Return the columns with their types, and append to `notes` what a user could have expected otherwise.
 
     Args:
         strings: The cells of each column, by its name.
         delimiter: The file's delimiter, or "" for a sheet.
-        decimal: The decimal separator, or "" to detect it.
+        options: The user's decimal separator, order of dates and zone, if any.
         text_columns: The columns that are text whatever they hold, because their table has them as text.
         notes: The list to append to.
+        default_zone: The zone of times for which neither the file nor `options` names one.
+
+    Raises:
+        RejectError: The user has to choose the order of day and month, or the zone.
     """
     columns = [_Column(name, cells) for name, cells in strings.items()]
     numeric = [column for column in columns if column.is_numeric and column.name not in text_columns]
     proven = {mark for column in numeric for mark in column.evidence.proven}
+    cells = {column.name: column.cells for column in columns}
+    times = TimeColumns(cells, {column.name: column.shapes for column in columns}, options, default_zone)
+
     result = dict(strings)
     for column in columns:
         stays_text = column.name in text_columns
         own_notes = [] if stays_text else notes
         if column.is_numeric:
-            typed = _convert_numbers(column, delimiter, decimal, proven, own_notes)
+            typed = _convert_numbers(column, delimiter, options.decimal, proven, own_notes)
         else:
-            typed = _convert_others(column, own_notes)
+            try:
+                typed = _convert_others(column, times, own_notes)
+            except RejectError:
+                if not stays_text:
+                    raise
+                continue  # No answer would change a column that stays text.
 
         if typed is not None and stays_text:
             notes.append(_describe_kept_text(column.name, typed.type))
@@ -112,24 +129,18 @@ def _describe_kept_text(name: str, kind: pa.DataType) -> str:
     )
 
 
-def _convert_others(column: _Column, notes: list[str]) -> pa.Array | None:
+def _convert_others(column: _Column, times: TimeColumns, notes: list[str]) -> pa.Array | None:
     shapes = column.shapes
     words = {shape.lower() for shape in shapes}
-    kind = None
     if words & {"true", "false"} and words <= {"true", "false", "9"}:
-        kind = pa.bool_()
-    elif shapes and all(map(_DATE.fullmatch, shapes)):
-        kind = pa.date32()
-    elif shapes and all(map(_ZONED_TIME.fullmatch, shapes)):
-        kind = pa.timestamp("us", "UTC")
-    elif any(map(_LOCAL_TIME.fullmatch, shapes)):
-        notes.append(f"column {quote_value(column.name)} is text, because its times have no zone such as Z or +01:00")
-    elif 2 * sum(count for shape, count in shapes.items() if is_number(shape)) > shapes.total():
+        with contextlib.suppress(pa.ArrowInvalid):  # It has a digit other than 0 and 1.
+            return column.cells.cast(pa.bool_())
+        return None
+    if 2 * sum(count for shape, count in shapes.items() if is_number(shape)) > shapes.total():
         cell = next(cell for cell in pc.unique(column.filled).to_pylist() if not _is_numeric(cell_shape(cell)))
         notes.append(f"column {quote_value(column.name)} is text, because it has {quote_value(cell)}")
-    with contextlib.suppress(pa.ArrowInvalid):  # A cell such as 2024-02-30 leaves the column as text.
-        return None if kind is None else column.cells.cast(kind)
-    return None
+        return None
+    return times.convert(column.name, notes)
 
 
 def _convert_numbers(

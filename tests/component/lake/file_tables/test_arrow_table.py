@@ -1,7 +1,8 @@
 """Tests for reading a file as an Arrow table, as `edgewater lake load` does."""
 
 import gzip
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -17,7 +18,7 @@ def read(tmp_path):
     def read(content, **options):
         if content is not None:
             (tmp_path / "file").write_bytes(content.encode() if isinstance(content, str) else content)
-        table, notes = read_arrow_table(tmp_path / "file", FileOptions(**options), ())
+        table, notes = read_arrow_table(tmp_path / "file", FileOptions(**options), (), "Europe/Berlin")
         return table.to_pydict(), "\n".join(notes)
 
     return read
@@ -78,7 +79,29 @@ def test_header_is_the_first_line_that_is_not_a_title(read, text, table, note):
         (";", ["1,5", "2.5"], None, "use one decimal separator"),
         (";", ["1,5", "1,234,567"], None, "use one decimal separator"),
         (",", ["2024-02-30"], None, ""),
-        (",", ["2024-03-13 08:00"], None, "its times have no zone"),
+        (",", ["2024-02-28", "2024-02-30"], None, "because it has '2024-02-30'"),
+        (",", ["13.03.2024", "soon"], None, "because it has 'soon'"),
+        (",", ["1.2.3", "10.11.12"], None, ""),
+        (",", ["13.03.24 08:00:00.1234"], None, ""),
+        (",", ["2024.10.12", "2024.1.2"], None, "2024.1.2 may be a version"),
+        (",", ["1.2.2024"], None, "1.2.2024 may be a version"),
+        (",", ["10.11.4322"], None, "years outside"),
+        (",", ["2024-03-13-01"], None, ""),
+        (",", ["20240313-0815"], None, ""),
+        (",", ["2024-03", "May 2024"], None, ""),
+        (",", ["01.01.2024 - 31.12.2024"], None, ""),
+        (",", ["13.03.2024 08:00-09:00"], None, ""),
+        (",", ["2024-03-13 08:00 - 08:15"], None, ""),
+        (",", ["20240313"], [20240313], ""),
+        (",", ["01.10.2026", "", "31.12.9999"], [date(2026, 10, 1), None, date(9999, 12, 31)], ""),
+        (",", ["03/04/2024", "03/13/2024"], [date(2024, 3, 4), date(2024, 3, 13)], ""),
+        (",", ["13 March 2024", "Apr 3, 2024"], [date(2024, 3, 13), date(2024, 4, 3)], ""),
+        (",", ["0001-01-01"], [date(1, 1, 1)], ""),
+        (",", ["2024-03-13 08:00"], [datetime(2024, 3, 13, 7, tzinfo=UTC)], "taken as Europe/Berlin"),
+        (",", ["13.03.2024 - 08.15"], [datetime(2024, 3, 13, 7, 15, tzinfo=UTC)], "taken as Europe/Berlin"),
+        (",", ["3/13/2024 8:00 PM EST"], [datetime(2024, 3, 14, 1, tzinfo=UTC)], ""),
+        (",", ["2024-03-13 03:00-05:00"], [datetime(2024, 3, 13, 8, tzinfo=UTC)], ""),
+        (",", ["2024-03-13 03:00:00.5-05"], [datetime(2024, 3, 13, 8, 0, 0, 500_000, tzinfo=UTC)], ""),
         (
             ",",
             ["9007199254740993", "0", "+5", "", "n/a"],
@@ -100,6 +123,34 @@ def test_column_gets_a_type_only_if_that_changes_no_cell(read, delimiter, cells,
     assert note in notes if note else not notes
 
 
+def test_unclear_order_of_day_and_month_is_asked_about_unless_the_file_or_the_option_gives_it(read):
+    with pytest.raises(RejectError, match=r"(?s)column 'a': it has '03/04/2024'.*--date-order dmy.*--date-order mdy"):
+        read("a,b\n03/04/2024,x\n05/04/2024,y\n")
+    assert read("a,b\n03/04/2024,x\n", date_order="mdy")[0]["a"] == [date(2024, 3, 4)]
+    assert read("a,b\n03/04/2024,\n,30/04/2024\n")[0]["a"] == [date(2024, 4, 3), None]
+    assert read("a (MM/DD/YYYY),b\n03/04/2024,x\n")[0]["a (MM/DD/YYYY)"] == [date(2024, 3, 4)]
+
+
+def test_name_of_a_column_tells_versions_and_ids_from_dates(read):
+    table, _ = read("firmware,updateId,releaseDate,valid_from\n2024.10.12,13-03-2024,2024.10.12,1.2.2024\n")
+    assert [*table.values()] == [["2024.10.12"], ["13-03-2024"], [date(2024, 10, 12)], [date(2024, 2, 1)]]
+
+
+def test_zone_comes_from_the_option_or_the_name_of_the_column(read):
+    assert read("a,b\n2024-03-13 08:00,x\n", timezone="Asia/Tokyo")[0]["a"] == [datetime(2024, 3, 12, 23, tzinfo=UTC)]
+    assert read("a (UTC),b\n2024-03-13 08:00,x\n")[0]["a (UTC)"] == [datetime(2024, 3, 13, 8, tzinfo=UTC)]
+
+
+@pytest.mark.parametrize("order", ["oldest first", "newest first", "by local time"])
+@pytest.mark.parametrize("step", [15, 60])
+def test_each_device_gets_both_hours_of_autumn(read, order, step):
+    times = [datetime(2025, 10, 25, 22, tzinfo=UTC) + timedelta(minutes=minute) for minute in range(0, 360, step)]
+    rows = [(f"{at.astimezone(ZoneInfo('Europe/Berlin')):%F %R}", at, device) for at in times for device in "ab"]
+    rows = {"oldest first": rows, "newest first": rows[::-1], "by local time": sorted(rows)}[order]
+    table, _ = read("at,device\n" + "".join(f"{clock},{device}\n" for clock, _, device in rows))
+    assert table["at"] == [at for _, at, _ in rows]
+
+
 def test_other_columns_or_the_option_decide_an_unclear_separator(read):
     assert read("a;b\n1.250;7,5\n") == ({"a": [1250], "b": [7.5]}, "column 'a': 1.250 is read as 1250 (--decimal)")
     assert read('a,b\n"1,250",x\n', decimal=".") == ({"a": [1250], "b": ["x"]}, "")
@@ -114,6 +165,8 @@ def test_other_columns_or_the_option_decide_an_unclear_separator(read):
         ("name\nKing, Ada\n", "line 2 has 2 cells"),
         ("a,b\nx,1\ny\n", "line 3 has 1 cell"),
         ('a,b\nx,"1\ny,2\n', ":2: not CSV"),
+        ("a,b\n2025-03-30 02:30,x\n", "does not exist in Europe/Berlin"),
+        ("a,b\n2025-03-13 08:00 CST,x\n", "--timezone America/Chicago"),
         ("a,a\n1,2\n", "'a' is there twice"),
         ('{"a": 1, "b": 2}\n', "is JSON"),
         ("\n\n", "no column has a name"),

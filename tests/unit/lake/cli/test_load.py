@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from datetime import UTC, date, datetime
 from pathlib import Path
 
 import pyarrow as pa
@@ -12,6 +13,8 @@ import pytest
 import lake
 from edgewater.errors import RejectError, StopError
 from lake.cli.commands import add_commands
+from lake.commits import open_commits
+from lake.project_zone import record_timezone
 from tests.support.data.lake_rows import readings
 
 
@@ -86,7 +89,7 @@ def test_replace_keeps_identifiers_as_text_and_never_turns_them_into_numbers(
     ("wrong", "mended", "kind"),
     [
         ("9o", "120", "numbers"),
-        ("2026-11-02 06:00", "2026-11-02T06:00+01:00", "times"),
+        ("2026-11-02 6 o'clock", "2026-11-02T06:00+01:00", "times"),
         ("soon", "2026-11-02", "dates"),
     ],
 )
@@ -104,6 +107,33 @@ def test_replace_says_that_a_mended_column_stays_text(folder, capsys, wrong, men
     assert f"as {kind}, remove the table with `edgewater lake drop`" in note
     with lake.open(folder) as here:
         assert here.query("SELECT top FROM limits").dicts() == [{"top": mended}]
+
+
+def test_load_reads_times_in_the_projects_zone_unless_the_option_names_another(folder):
+    with open_commits(folder) as commits:
+        record_timezone(commits, "America/Chicago")
+    file = folder / "shifts.csv"
+    file.write_text("day,start\n03/04/2026,2026-01-05 06:00\n")
+    _load(folder, "here", str(file), "--date-order", "mdy")
+    _load(folder, "there", str(file), "--date-order", "dmy", "--timezone", "Asia/Tokyo")
+    with lake.open(folder) as here:
+        assert here.query("FROM here").dicts() == [
+            {"day": date(2026, 3, 4), "start": datetime(2026, 1, 5, 12, tzinfo=UTC)}
+        ]
+        assert here.query("FROM there").dicts() == [
+            {"day": date(2026, 4, 3), "start": datetime(2026, 1, 4, 21, tzinfo=UTC)}
+        ]
+
+
+def test_replace_keeps_dates_in_text_columns_without_asking(folder):
+    row = {"day": "03/04/2026", "since": "25.11.2025", "start": "2026-01-05 06:00 CST"}
+    with lake.open(folder) as here, here.transaction() as change:
+        change.append("shifts", [row])
+    file = folder / "shifts.csv"
+    file.write_text(f"{','.join(row)}\n{','.join(row.values())}\n")
+    assert _load(folder, "shifts", str(file), "--replace") == 0
+    with lake.open(folder) as here:
+        assert here.query("FROM shifts").dicts() == [row]
 
 
 def test_replace_advises_a_drop_if_a_parquet_file_has_numbers_for_a_text_column(folder):
