@@ -924,6 +924,8 @@ complete -c edgewater -n '_shtab_edgewater_using lake load' -l sheet -x -d 'the 
 complete -c edgewater -n '_shtab_edgewater_using lake load' -l encoding -x -d 'such as cp1252 or utf-16 (default: UTF-8)'
 complete -c edgewater -n '_shtab_edgewater_using lake load' -l delimiter -x -d 'or tab, or spaces (default: detected)'
 complete -c edgewater -n '_shtab_edgewater_using lake load' -l decimal -xka ". ," -d 'the decimal separator (default: detected)'
+complete -c edgewater -n '_shtab_edgewater_using lake load' -l date-order -xka "dmy mdy" -d 'field order in dates such as 03/04/2024: dmy or mdy'
+complete -c edgewater -n '_shtab_edgewater_using lake load' -l timezone -x -d 'zone of times without an offset, such as Europe/Berlin (default: the project'"'"'s, or UTC)'
 complete -c edgewater -n '_shtab_edgewater_using lake load; and test $_shtab_edgewater_npos -eq 1' -ka "(__fish_complete_path (commandline -ct))" -d 'CSV (also compressed), a spreadsheet or Parquet'
 complete -c edgewater -n '_shtab_edgewater_using lake; and test $_shtab_edgewater_npos -eq 0' -a drop -d 'delete all rows of one of your own tables, and hide it'
 complete -c edgewater -n '_shtab_edgewater_using lake drop' -s h -l help -d 'show this help message and exit'

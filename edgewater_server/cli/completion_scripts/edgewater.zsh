@@ -1705,6 +1705,8 @@ _shtab_edgewater_lake_load_options=(
   "--encoding[such as cp1252 or utf-16 (default\: UTF-8)]:encoding:"
   "--delimiter[or tab, or spaces (default\: detected)]:delimiter:"
   "--decimal[the decimal separator (default\: detected)]:decimal:(. ,)"
+  "--date-order[field order in dates such as 03\/04\/2024\: dmy or mdy]:date_order:(dmy mdy)"
+  "--timezone[zone of times without an offset, such as Europe\/Berlin (default\: the project\'s, or UTC)]:timezone:"
   ":its name in queries:( )"
   ":CSV (also compressed), a spreadsheet or Parquet:_files"
 )
