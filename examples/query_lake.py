@@ -27,7 +27,7 @@ def main(directory: str) -> None:
     if not len(result):
         return
     device = result.arrow()["device"][0].as_py()
-    newest: datetime = lake.query("SELECT max(ts) FROM readings WHERE device = ?", [device]).arrow()[0][0].as_py()
+    newest: datetime = lake.query("SELECT max(ts) AS ts FROM readings WHERE device = ?", [device]).dicts()[0]["ts"]
     # `end` is exclusive.
     end = newest + timedelta(microseconds=1)
     rows = lake.table("readings").scan(

@@ -28,10 +28,12 @@ from __future__ import annotations
 import os
 
 from edgewater.errors import StopError
+from edgewater.settings.project import find_settings_file
 from edgewater.system.clock import Clock
 from edgewater.system.time_zones import check_timezone
 from lake.commits import open_commits
 from lake.handle import Lake
+from lake.project_zone import find_timezone
 from lake.stores.location import is_console_url
 
 __all__ = ["Lake", "open"]
@@ -54,8 +56,8 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         `s3://bucket/prefix` for an object store (see docs/operator/hosted.md), or a console's `https://` address,
         which gives a read-only lake (see docs/query.md).
         create: Create an empty lake if there is none.
-        timezone: The zone in which queries return times and begin calendar days, such as "Europe/Berlin". The default
-        is UTC. Transactions always use UTC.
+        timezone: The zone in which queries and transactions read and return times, and begin calendar days, such as
+        "Europe/Berlin". The default is the project's zone, which the lake records, or else UTC.
         user: A console user. The default is the variable EDGEWATER_USER.
         password: That user's password. The default is EDGEWATER_PASSWORD.
         ca: A file with the CA of the console's certificate. The default is EDGEWATER_CA, or else this machine's CAs.
@@ -73,7 +75,8 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         ...     lake.query("SELECT count(*) AS n FROM readings").dicts()
         [{'n': 0}]
     """
-    timezone = "UTC" if timezone is None else check_timezone(timezone)
+    if timezone is not None:
+        timezone = check_timezone(timezone)  # This comes first, so that a mistake creates no lake.
     if isinstance(path, str) and is_console_url(path):
         from lake.remote.address import parse_address
         from lake.remote.api import RemoteLake
@@ -83,4 +86,5 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         return RemoteLake(parse_address(path, user, password, ca, os.environ), timezone)
     if user or password or ca:
         raise StopError("a user, a password and a CA are only for a console; give its address, which begins https://")
-    return Lake(open_commits(path, create, clock=clock), timezone)
+    commits = open_commits(path, create, clock=clock)
+    return Lake(commits, find_timezone(commits, find_settings_file(None, os.fspath(path)), timezone))

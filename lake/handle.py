@@ -18,7 +18,7 @@ from lake.transaction_log.coordinator import AbortedError
 if TYPE_CHECKING:
     from lake.user_transactions.transaction import Transaction
 
-__all__ = ["Lake"]
+__all__ = ["Lake", "unwrap_lake"]
 
 _CONFLICT_TIMEOUT_S = 30.0
 
@@ -31,6 +31,7 @@ class Lake:
 
     def __init__(self, commits: Commits, timezone: str = "UTC") -> None:
         self.timezone = timezone
+        """The time zone of queries and transactions."""
         self.lake_id = commits.lake_id
         self.location = commits.location
         self._commits = commits
@@ -102,9 +103,8 @@ class Lake:
             again. See `Transaction` for the other errors.
         """
         from lake.user_transactions.transaction import Transaction
-        from lake.user_transactions.zone_warning import ZoneWarning
 
-        return Transaction(self._commits, timeout_s, ZoneWarning(self.location, self.timezone, stacklevel=3))
+        return Transaction(self._commits, timeout_s, self.timezone)
 
     def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Call `work` in a transaction, retry it after each conflict, and return the transaction that committed.
@@ -117,9 +117,8 @@ class Lake:
             ConflictError: There were still conflicts after `timeout_s`.
         """
         from lake.user_transactions.transaction import transact
-        from lake.user_transactions.zone_warning import ZoneWarning
 
-        return transact(self._commits, work, timeout_s, ZoneWarning(self.location, self.timezone, stacklevel=5))
+        return transact(self._commits, work, timeout_s, self.timezone)
 
     def commit(self, appends: Mapping[str, Rows]) -> int:
         """Append rows to several tables in one transaction, publish it, and return its number.
@@ -180,3 +179,8 @@ class Lake:
         while (step := maintenance.step()) is not None:
             descriptions.append(step)
         return descriptions
+
+
+def unwrap_lake(lake: Lake) -> Commits:
+    """Return the internal handle of a local lake."""
+    return lake._commits  # noqa: SLF001 - users have no access to it

@@ -118,7 +118,7 @@ class Demo:
     def _count_lake_rows(self) -> int:
         if not Path(self._stack.lake, IDENTITY).exists():
             return 0
-        with lake.open(self._stack.lake) as opened:
+        with lake.open(self._stack.lake, timezone="UTC") as opened:
             snapshot = opened.snapshot()
             return snapshot.rows("readings") if "readings" in snapshot.tables else 0
 
@@ -168,7 +168,7 @@ class Demo:
         return 1
 
     def _show_query(self) -> None:
-        snapshot = lake.open(self._stack.lake).snapshot()
+        snapshot = lake.open(self._stack.lake, timezone="UTC").snapshot()
         query = f"edgewater query --dir {shlex.quote(str(self.directory))}"
         print(f'\n  {query} "{" ".join(_QUERY.split())}"\n')
         print(snapshot.query(_QUERY).render())

@@ -128,7 +128,7 @@ def _select_dropped_rows(snapshot: lake.Snapshot, rows: Counter[Row]) -> Counter
 
 def compare_with_ledgers(spools: Iterable[Path], lake_directory: Path) -> LedgerComparison:
     """Compare the lake's latest published snapshot with the ledgers of these spools."""
-    snapshot = lake.open(lake_directory).snapshot()
+    snapshot = lake.open(lake_directory, timezone="UTC").snapshot()
     accepted: Counter[Row] = Counter()
     for spool in spools:
         accepted.update(ledger_rows(spool))

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from edgewater.cli.parser import parse_wait
 from edgewater.errors import EdgewaterError, RejectError, StopError, quote_value
-from edgewater.settings.project import find_settings_file, read_project_timezone
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from lake.cli.query_source import add_sign_in_options, take_selected_snapshot
 from lake.cli.shared_options import (
@@ -114,12 +113,7 @@ def _run_query(arguments: argparse.Namespace) -> None:
     snapshot = take_selected_snapshot(arguments)
     memory_bytes = None if arguments.memory is None else _parse_memory_size(arguments.memory)
     sql = _decode_sql_argument(arguments.sql)
-    with snapshot.stream(
-        sql,
-        timeout_s=arguments.timeout_s,
-        memory_bytes=memory_bytes,
-        timezone=_choose_timezone(arguments),
-    ) as result:
+    with snapshot.stream(sql, timeout_s=arguments.timeout_s, memory_bytes=memory_bytes) as result:
         writer = _ResultWriter(sql, result, snapshot, spreadsheet=arguments.spreadsheet)
         if target is not None:
             with _open_for_atomic_replace(target) as output:
@@ -151,12 +145,6 @@ def _warn_of_row_order(snapshot: Snapshot, sql: str) -> None:
 
     for warning in lint_row_order(sql, views):
         print(f"warning: {warning}", file=sys.stderr)
-
-
-def _choose_timezone(arguments: argparse.Namespace) -> str | None:
-    if arguments.timezone is not None:
-        return str(arguments.timezone)
-    return read_project_timezone(find_settings_file(None, arguments.dir))
 
 
 def _decode_sql_argument(text: str) -> str:

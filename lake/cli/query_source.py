@@ -11,6 +11,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from edgewater.errors import StopError
+from edgewater.settings.project import find_settings_file
 from lake.cli.shared_options import open_selected_commits
 
 if TYPE_CHECKING:
@@ -37,15 +38,18 @@ def add_sign_in_options(parser: argparse.ArgumentParser) -> None:
 
 
 def take_selected_snapshot(arguments: argparse.Namespace) -> Snapshot:
-    """Return the snapshot that `--dir` and `--at` select."""
-    from lake.snapshot import Snapshot
+    """Return the snapshot that `--dir` and `--at` select, in the zone of `--timezone` or else the project's."""
+    from lake.handle import Lake
+    from lake.project_zone import find_timezone
     from lake.stores.location import is_console_url
 
     if is_console_url(arguments.dir or ""):
         return _take_remote_snapshot(arguments)
     if arguments.user or arguments.ca:
         raise StopError("--user and --ca are only for a console; give its address with --dir https://HOST:PORT")
-    return Snapshot(open_selected_commits(arguments).snapshot(arguments.at))
+    commits = open_selected_commits(arguments)
+    timezone = find_timezone(commits, find_settings_file(None, arguments.dir), arguments.timezone)
+    return Lake(commits, timezone).snapshot(arguments.at)
 
 
 def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
@@ -58,5 +62,5 @@ def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:
         from getpass import getpass
 
         password = getpass(f"password for {user}: ")
-    lake = RemoteLake(parse_address(arguments.dir, user, password, arguments.ca, os.environ), "UTC")
+    lake = RemoteLake(parse_address(arguments.dir, user, password, arguments.ca, os.environ), arguments.timezone)
     return lake.snapshot(arguments.at, keep_s=_SNAPSHOT_KEPT_S)

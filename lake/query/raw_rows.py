@@ -10,13 +10,22 @@ from lake.query.engine import Relation
 from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["raw_rows_source", "rechunk_batches"]
+__all__ = ["convert_to_utc", "raw_rows_source", "rechunk_batches"]
 
 
 def raw_rows_source(relation: Relation) -> str:
     """Return a FROM clause item that gives the stored, unmerged rows under the table's own name."""
     raw = f"{relation.name}_partials" if is_mergeable(relation.columns) else relation.name
     return f"{quote_identifier(raw)} AS {quote_identifier(relation.name)}"
+
+
+def convert_to_utc(rows: pa.Table) -> pa.Table:
+    """Return the result of a query in any time zone with the times in UTC, as they are stored."""
+    for index, field in enumerate(rows.schema):
+        if pa.types.is_timestamp(field.type) and field.type.tz not in (None, "UTC"):
+            in_utc = field.with_type(pa.timestamp(field.type.unit, "UTC"))
+            rows = rows.set_column(index, in_utc, rows[index].cast(in_utc.type))
+    return rows
 
 
 def rechunk_batches(

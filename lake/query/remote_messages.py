@@ -70,7 +70,7 @@ class _Command(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Open(_Command, frozen=True, tag="open"):
-    """Returns one row with `lake_id`."""
+    """Returns one row with `lake_id` and the project's `timezone`."""
 
 
 class TakeSnapshot(_Command, frozen=True, tag="snapshot"):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import html
 import io
 from collections.abc import Collection, Iterator
+from datetime import datetime, timezone
 from importlib import import_module
 from typing import Any, Protocol, TextIO
 
@@ -95,7 +96,10 @@ class Result:
         return self._table
 
     def dicts(self) -> list[dict[str, Any]]:
-        """Return a dict for each row. Timestamps outside the range of `datetime` are clamped to it."""
+        """Return a dict for each row. Timestamps outside the range of `datetime` are clamped to it.
+
+        Times are local, with a fixed offset, so that they compare and subtract correctly when the clocks change.
+        """
         table = self._table
         for index, field in enumerate(table.schema):
             if pa.types.is_timestamp(field.type) and field.type.unit == "us":
@@ -103,7 +107,12 @@ class Result:
                 number = pc.min_element_wise(table[index].cast(pa.int64()), TIME_US_MAX - margin_us, skip_nulls=False)
                 number = pc.max_element_wise(number, TIME_US_MIN + margin_us, skip_nulls=False)
                 table = table.set_column(index, field, number.cast(field.type))
-        return list(table.to_pylist())
+
+        rows = list(table.to_pylist())
+        for name in {field.name for field in table.schema if _has_local_times(field.type)}:
+            for row in rows:
+                row[name] = _fix_offsets(row[name])
+        return rows
 
     def df(self) -> Any:
         """Return the result as a `pandas.DataFrame`. Raise ModuleNotFoundError if pandas is not installed.
@@ -200,6 +209,23 @@ class Result:
         elif text.cells_cut:
             lines.append(f"({ellipsis} is cut; {hint})")
         return "\n".join(lines)
+
+
+def _has_local_times(kind: pa.DataType) -> bool:
+    if pa.types.is_timestamp(kind):
+        return kind.tz not in (None, "UTC")
+    return any(_has_local_times(kind.field(index).type) for index in range(kind.num_fields))
+
+
+def _fix_offsets(value: object) -> object:
+    """Replace the named zones of the times in `value`. Python ignores the offsets of two times in one named zone."""
+    if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
+        return value.replace(tzinfo=timezone(offset), fold=0)
+    if isinstance(value, dict):
+        return {key: _fix_offsets(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return type(value)(map(_fix_offsets, value))
+    return value
 
 
 def _narrow_integers(column: pa.ChunkedArray) -> pa.ChunkedArray:

@@ -16,6 +16,7 @@ from typing import NoReturn
 import pyarrow as pa
 
 from edgewater.errors import RejectError, quote_value
+from edgewater.settings.project import read_project_timezone
 from edgewater.system.time_zones import check_timezone
 from lake.handle import Lake
 from lake.query.engine import QueryParameters, read_all
@@ -44,10 +45,12 @@ __all__ = ["RemoteLake", "RemoteSnapshot", "RemoteTable"]
 class RemoteLake(Lake):
     """A lake on another machine, as returned by `edgewater.open("https://...")`. Threads may share one instance."""
 
-    def __init__(self, address: ConsoleAddress, timezone: str) -> None:
-        self.timezone = timezone
+    def __init__(self, address: ConsoleAddress, timezone: str | None = None) -> None:
+        (remote,) = _fetch(address, Open()).to_pylist()
+        # The order is that of `find_timezone()`. A console of 0.9 names no zone.
+        self.timezone = _choose_timezone(timezone, read_project_timezone(None) or remote.get("timezone", "UTC"))
         self.location = address.url
-        self.lake_id = _fetch(address, Open())["lake_id"][0].as_py()
+        self.lake_id = remote["lake_id"]
         self._address = address
         # The garbage collector adds to this at any moment, which a SimpleQueue permits.
         self._unused_snapshots: SimpleQueue[str] = SimpleQueue()

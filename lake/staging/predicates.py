@@ -5,7 +5,8 @@ second statement, a subquery, or a volatile function. It is then bound to the ta
 before anything is staged, and DuckDB reads no file for it.
 
 Files are pruned by their statistics. Comparisons of a column with a constant, BETWEEN and IN, combined by AND and OR,
-become conditions on each file's minimum and maximum. Any other expression is assumed to match every file.
+become conditions on each file's minimum and maximum. Any other expression is assumed to match every file. So is a
+condition with a `time_bucket()` that follows a local clock.
 
 Limits: a condition has at most `CHARACTERS_MAX` characters.
 """
@@ -24,14 +25,22 @@ import pyarrow.compute as pc
 
 from edgewater.errors import LimitError, RejectError, SettingsError, quote_value
 from edgewater.text.durations import Purpose, match_duration
-from lake.query.engine import Relation, open_in_memory_session
+from lake.query.engine import QueryLimits, Relation, open_in_memory_session
+from lake.query.macros.local_buckets import needs_local_buckets
 from lake.query.syntax.determinism import VOLATILE_FUNCTIONS
 from lake.query.syntax.syntax_tree import name_parameters, walk_syntax_tree
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["CHARACTERS_MAX", "RowPredicate", "check_intervals", "find_candidate_files", "parse_predicate"]
+__all__ = [
+    "CHARACTERS_MAX",
+    "RowPredicate",
+    "check_intervals",
+    "find_candidate_files",
+    "get_query_limits",
+    "parse_predicate",
+]
 
 CHARACTERS_MAX = 100_000
 
@@ -60,19 +69,31 @@ Tree = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class RowPredicate:
-    """A validated condition on `table`: its SQL, the values of its `?` parameters, and DuckDB's syntax tree."""
+    """A validated condition on `table`: its SQL, the values of its `?` parameters, and DuckDB's syntax tree.
+
+    Every query that evaluates it must run in `timezone` (see `get_query_limits()`).
+    """
 
     table: str
     sql: str
     parameters: tuple[object, ...]
     tree: Tree
+    timezone: str = "UTC"
 
     def wrap_error(self, error: RejectError) -> RejectError:
         """Return an error that names this condition as the cause of `error`."""
         return _predicate_error(self.table, self.sql, str(error))
 
 
-def parse_predicate(table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...]) -> RowPredicate:
+def get_query_limits(conditions: Sequence[RowPredicate]) -> QueryLimits:
+    """Return the limits for a query that evaluates `conditions`, which must all have the same time zone."""
+    (timezone,) = {condition.timezone for condition in conditions}
+    return QueryLimits(timezone=timezone)
+
+
+def parse_predicate(
+    table: str, where: str, parameters: Sequence[object], columns: tuple[Column, ...], timezone: str = "UTC"
+) -> RowPredicate:
     """Parse `where`, and bind it to the `columns` of `table`.
 
     Raise RejectError if it is not a valid condition on them.
@@ -83,7 +104,7 @@ def parse_predicate(table: str, where: str, parameters: Sequence[object], column
         raise _predicate_error(table, where, "its parameters are numbered with $; write ? for each, in order")
     if len(where) > CHARACTERS_MAX:
         raise LimitError("characters of a condition", len(where), CHARACTERS_MAX, "give its values as parameters")
-    with open_in_memory_session([Relation(table, columns, [])]) as query:
+    with open_in_memory_session([Relation(table, columns, [])], timezone) as query:
         parsed = json.loads(_get_first_value(query("SELECT json_serialize_sql(?)", [f"SELECT (\n{where}\n)"])))
         if parsed["error"]:
             raise _predicate_error(table, where, str(parsed["error_message"]))
@@ -106,7 +127,7 @@ def parse_predicate(table: str, where: str, parameters: Sequence[object], column
             raise _predicate_error(table, where, str(error)) from None
     if typed.schema[0].type != pa.bool_():
         raise _predicate_error(table, where, f"it gives {typed.schema[0].type}; a condition is true or false")
-    return RowPredicate(table, where, tuple(parameters), tree)
+    return RowPredicate(table, where, tuple(parameters), tree, timezone)
 
 
 def check_intervals(predicate: RowPredicate) -> None:
@@ -132,7 +153,7 @@ def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], f
     """Return the `files` (see `delta.read_file_list()`) whose statistics allow a row that matches the predicate."""
     translator = _BoundsTranslator(predicate, columns, files)
     where = translator.translate(predicate.tree)
-    if not translator.used_statistics:
+    if not translator.used_statistics or needs_local_buckets(f"SELECT (\n{predicate.sql}\n)", predicate.timezone):
         return files
     statistic_columns = [Column("path", "string")]
     rows = {"path": files["path"].cast(pa.string())}
@@ -140,7 +161,8 @@ def find_candidate_files(predicate: RowPredicate, columns: tuple[Column, ...], f
         statistic_columns.append(Column(name, column.type))
         rows[name] = files[name].cast(arrow_schema([column]).field(0).type)
     values = {parameter_id: predicate.parameters[int(parameter_id) - 1] for parameter_id in translator.identifiers}
-    with open_in_memory_session([Relation("files", tuple(statistic_columns), None, rows=pa.table(rows))]) as query:
+    statistics = Relation("files", tuple(statistic_columns), None, rows=pa.table(rows))
+    with open_in_memory_session([statistics], predicate.timezone) as query:
         statement = json.loads(
             _get_first_value(query("SELECT json_serialize_sql(?)", ["SELECT path FROM files WHERE true"]))
         )

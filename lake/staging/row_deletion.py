@@ -20,9 +20,9 @@ import pyarrow.compute as pc
 from edgewater.errors import RejectError, RetryError
 from edgewater.limits import MIB
 from lake.query.engine import Relation, run_query, stream_query
-from lake.query.raw_rows import raw_rows_source, rechunk_batches
+from lake.query.raw_rows import convert_to_utc, raw_rows_source, rechunk_batches
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.staging.predicates import RowPredicate, find_candidate_files
+from lake.staging.predicates import RowPredicate, find_candidate_files, get_query_limits
 from lake.tables.aggregate import is_mergeable
 from lake.tables.row_regions import find_row_region
 from lake.tables.schema import conform_rows
@@ -102,7 +102,8 @@ def _find_deleted_region(
     columns = ", ".join(quote_identifier(name) for name in (time, device) if name is not None)
     where = " OR ".join(f"(\n{predicate.sql}\n)" for predicate in conditions)
     sql = f"SELECT {columns} FROM {raw_rows_source(relation)} WHERE {where}"  # noqa: S608 - checked conditions
-    with stream_query([relation], sql, _collect_parameters(conditions), is_checked=True) as result:
+    limits = get_query_limits(conditions)
+    with stream_query([relation], sql, _collect_parameters(conditions), limits, is_checked=True) as result:
         return merge_spans(span for batch in result for span in find_row_region(pa.table(batch), time, device))
 
 
@@ -152,8 +153,9 @@ def _count_matches_per_file(
 
 
 def _run_with_predicates(relation: Relation, sql: str, conditions: Sequence[RowPredicate]) -> pa.Table:
+    limits = get_query_limits(conditions)
     try:
-        return run_query([relation], sql, _collect_parameters(conditions), is_checked=True).arrow()
+        return run_query([relation], sql, _collect_parameters(conditions), limits, is_checked=True).arrow()
     except RejectError as error:
         raise conditions[0].wrap_error(error) from error
 
@@ -172,11 +174,16 @@ def _read_remaining_rows(
     sql = f"SELECT {columns} FROM {raw_rows_source(relation)} WHERE {where}"  # noqa: S608 - checked conditions, quoted names
     row_count = 0
     with stream_query(
-        [relation], sql, _collect_parameters(conditions), batch_rows=_BATCH_ROWS, is_checked=True
+        [relation],
+        sql,
+        _collect_parameters(conditions),
+        get_query_limits(conditions),
+        batch_rows=_BATCH_ROWS,
+        is_checked=True,
     ) as result:
         for chunk in rechunk_batches(result, result.schema, ROWS_MAX, BYTES_MAX):
             row_count += chunk.num_rows
-            yield conform_rows(chunk, relation.columns, table)
+            yield conform_rows(convert_to_utc(chunk), relation.columns, table)
     if row_count != rows:
         raise RetryError(
             f"table {table}: {row_count} rows would stay of {files.num_rows} files, {rows} were counted before"

@@ -153,9 +153,12 @@ def check_user_deletion(snapshot: InternalSnapshot, predicate: RowPredicate) -> 
         description = _describe(owner)
         time, horizon = _find_horizon(snapshot, owner)
 
-    is_frozen = span_condition(Span(BEFORE_ALL, horizon), time, None) if time and horizon > BEFORE_ALL else "false"
+    is_frozen = "false"
+    if time and horizon > BEFORE_ALL:
+        is_date = any(column.name == time and column.type == "date" for column in snapshot.columns(table))
+        is_frozen = span_condition(Span(BEFORE_ALL, horizon), time, None, is_date=is_date)
     sql = f"FROM {quote_identifier(table)} WHERE (\n{predicate.sql}\n) AND ({is_frozen}) IS NOT TRUE LIMIT 1"
-    if snapshot.query(sql, predicate.parameters).arrow().num_rows:
+    if snapshot.query(sql, predicate.parameters, timezone=predicate.timezone).arrow().num_rows:
         frozen = f"those with {time} before {format_time(horizon)}" if horizon > BEFORE_ALL else "it has none"
         raise RejectError(
             f"{description}, so only results that retention has frozen can be deleted ({frozen}); delete the rows "

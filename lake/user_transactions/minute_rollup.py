@@ -23,8 +23,9 @@ import pyarrow.compute as pc
 from edgewater.errors import RejectError
 from edgewater.protocol.streams import READINGS, UNSET_CLOCK
 from lake.query.engine import Relation, run_query, stream_query
+from lake.query.raw_rows import convert_to_utc
 from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.staging.predicates import RowPredicate, find_candidate_files, parse_predicate
+from lake.staging.predicates import RowPredicate, find_candidate_files, get_query_limits, parse_predicate
 from lake.staging.row_deletion import get_filterable_columns
 from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTE_US, MINUTES
@@ -117,7 +118,7 @@ def _find_affected_minutes(snapshot: InternalSnapshot, conditions: Sequence[RowP
     sql = f"SELECT device, name, {_minute_number_sql('ts')}, count(*) FROM {READINGS} WHERE {where} GROUP BY ALL"  # noqa: S608 - checked conditions
     readings = _select_readings(snapshot, conditions)
     try:
-        keys = run_query([readings], sql, parameters).arrow()
+        keys = run_query([readings], sql, parameters, get_query_limits(conditions)).arrow()
     except RejectError as error:
         raise conditions[0].wrap_error(error) from error
     return keys.rename_columns(["d", "n", "m", "deleted"])
@@ -163,6 +164,7 @@ def _aggregate_remaining(
     columns = ", ".join(f'"{column.name}"' for column in relation.columns if column.name in _AGGREGATED_COLUMNS)
     is_deleted, parameters = _match_any(conditions)
     sql = f"SELECT {columns} FROM {READINGS} WHERE {in_minutes.sql} AND {is_deleted} IS NOT TRUE"  # noqa: S608 - checked conditions
-    with stream_query([relation], sql, [*in_minutes.parameters, *parameters]) as batches:
+    # `in_minutes` has only Unix times, so it selects the same rows in the zone of `conditions`.
+    with stream_query([relation], sql, [*in_minutes.parameters, *parameters], get_query_limits(conditions)) as batches:
         for batch in batches:
-            yield partials_from(pa.Table.from_batches([batch]))
+            yield partials_from(convert_to_utc(pa.Table.from_batches([batch])))

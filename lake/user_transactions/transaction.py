@@ -24,7 +24,7 @@ from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
 from lake.query.engine import Relation, run_query
 from lake.query.raw_rows import raw_rows_source
-from lake.staging.predicates import RowPredicate, check_intervals, parse_predicate
+from lake.staging.predicates import RowPredicate, check_intervals, get_query_limits, parse_predicate
 from lake.staging.row_deletion import get_filterable_columns
 from lake.tables.row_conversion import Rows, convert_rows
 from lake.tables.schema import columns_from_schema
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.query.result import Result
     from lake.snapshots.internal_snapshot import InternalSnapshot, Table
-    from lake.user_transactions.zone_warning import ZoneWarning
 
 __all__ = ["APPENDED_BYTES_MAX", "Transaction", "transact"]
 
@@ -53,8 +52,7 @@ class Transaction:
     A stored, final or `key=` table of a job cannot be changed, except to delete final results or those that retention
     has frozen. Any other change to it raises RejectError.
 
-    Its SQL runs in UTC. If the project or `open()` has another time zone, a condition on a date or on a time without an
-    offset causes a UserWarning before the commit.
+    Its SQL runs in the lake's `timezone`, so a condition changes the rows that a query with that condition shows.
 
     The changes are committed at the end of the block, which can raise:
 
@@ -63,7 +61,7 @@ class Transaction:
     - StopError: The transaction is committed but not visible yet, or its outcome is unknown. The message says which.
     """
 
-    def __init__(self, lake: Commits, timeout_s: float, zone_warning: ZoneWarning | None = None) -> None:
+    def __init__(self, lake: Commits, timeout_s: float, timezone: str = "UTC") -> None:
         self.number: int | None = None
         """The transaction's number after the block. It is None before that, and if there was nothing to change."""
         self.removed: dict[str, int] = {}
@@ -75,7 +73,7 @@ class Transaction:
         self._edits: dict[str, TableEdits] = {}
         self._appended_bytes = 0
         self._has_read = False
-        self._zone_warning = zone_warning
+        self._timezone = timezone
 
     def __enter__(self) -> Self:
         if self._snapshot is not None:
@@ -90,8 +88,6 @@ class Transaction:
         self._is_over = True
         if kind is not None:
             return
-        if self._edits and self._zone_warning is not None:
-            self._zone_warning.emit()
         result = commit(self._lake, snapshot, self._edits, self._timeout_s, again=not self._has_read)
         if result is not None:
             self.number = result.number
@@ -173,17 +169,13 @@ class Transaction:
         """
         self._flush_uncommitted_rows()
         self._has_read = True
-        snapshot = self._require_snapshot()
-        result = snapshot.query(sql, parameters)
-        if self._zone_warning is not None:
-            self._zone_warning.check_query(snapshot, sql, parameters)
-        return result
+        return self._require_snapshot().query(sql, parameters, timezone=self._timezone)
 
     def table(self, name: str) -> Table:
         """Return the table `name` in the transaction's snapshot. Raise RejectError if it does not exist."""
         self._flush_uncommitted_rows()
         self._has_read = True
-        return self._require_snapshot().table(name)
+        return self._require_snapshot().with_timezone(self._timezone).table(name)
 
     def _require_snapshot(self) -> InternalSnapshot:
         if self._snapshot is None or self._is_over:
@@ -223,7 +215,7 @@ class Transaction:
     ) -> RowPredicate:
         filterable = get_filterable_columns(columns)
         try:
-            predicate = parse_predicate(table, where, parameters, filterable)
+            predicate = parse_predicate(table, where, parameters, filterable, self._timezone)
         except RejectError as error:
             if filterable == columns:
                 raise
@@ -233,8 +225,6 @@ class Transaction:
             ) from None
 
         check_intervals(predicate)
-        if self._zone_warning is not None:
-            self._zone_warning.check_condition(predicate, filterable)
         return predicate
 
 
@@ -243,14 +233,14 @@ def _drop_matching_rows(rows: pa.Table, predicate: RowPredicate) -> pa.Table:
     relation = Relation(predicate.table, columns_from_schema(rows.schema, predicate.table), None, rows=rows)
     sql = f"SELECT (\n{predicate.sql}\n) IS NOT TRUE AS stays FROM {raw_rows_source(relation)}"  # noqa: S608 - a checked condition
     try:
-        stays = run_query([relation], sql, predicate.parameters).arrow()["stays"]
+        stays = run_query([relation], sql, predicate.parameters, get_query_limits([predicate])).arrow()["stays"]
     except RejectError as error:
         raise predicate.wrap_error(error) from error
     return rows.filter(stays)
 
 
 def transact(
-    lake: Commits, work: Callable[[Transaction], None], timeout_s: float, zone_warning: ZoneWarning | None = None
+    lake: Commits, work: Callable[[Transaction], None], timeout_s: float, timezone: str = "UTC"
 ) -> Transaction:
     """Call `work` in a transaction until it commits without a conflict, and return that transaction.
 
@@ -259,7 +249,7 @@ def transact(
     deadline_s = time.monotonic() + timeout_s
     attempts = 0
     while True:
-        transaction = Transaction(lake, timeout_s, zone_warning)
+        transaction = Transaction(lake, timeout_s, timezone)
         try:
             with transaction:
                 work(transaction)

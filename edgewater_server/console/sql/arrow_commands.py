@@ -17,9 +17,10 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from edgewater_server import network_sql
-from lake.api import Lake
+from lake.handle import Lake, unwrap_lake
 from lake.planner.expiry_notes import add_note, explain_expired
 from lake.planner.scans import describe_table, explain_expired_scan
+from lake.project_zone import find_timezone
 from lake.query import remote_messages as messages
 from lake.query.confined.client import check_tree_size
 from lake.query.engine import ResultStream
@@ -46,7 +47,7 @@ def run_command(
 ) -> AbstractContextManager[BatchStream]:
     """Return a context in which the command's result can be read."""
     if isinstance(command, messages.Open):
-        return _provide(pa.table({"lake_id": [lake.lake_id]}))
+        return _provide(pa.table({"lake_id": [lake.lake_id], "timezone": [find_timezone(unwrap_lake(lake))]}))
     if isinstance(command, messages.TakeSnapshot):
         snapshots.release(command.release)
         snapshot = unwrap_snapshot(lake.snapshot(command.at))

@@ -32,6 +32,7 @@ from edgewater_server.console.sql import arrow_api, arrow_commands, kept_snapsho
 from edgewater_server.console_users import remove_user, set_password
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
+from lake.project_zone import record_timezone
 from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLargeError
 from lake.remote.api import RemoteLake
 from lake.tables.aggregate import partials_from
@@ -226,6 +227,18 @@ def test_memory_limit_gives_the_local_class(local: lake.Lake, remote: lake.Lake,
     for here in (local, remote):
         with pytest.raises(kind):
             here.query(sql, memory_bytes=64_000_000)
+
+
+def test_open_and_query_start_from_the_recorded_zone(tmp_path: Path, capsys: Any) -> None:
+    with open_commits(tmp_path / "lake", create=True) as commits:
+        record_timezone(commits, "Asia/Kolkata")
+    sql = "SELECT hour(TIMESTAMPTZ '2026-03-01 20:00Z') AS hour"
+
+    with serve_console(tmp_path, secured=False) as served:
+        for options, zone, hour in (([], None, 1), (["--timezone", "UTC"], "UTC", 20)):
+            assert lake.open(served.url, timezone=zone).query(sql).dicts() == [{"hour": hour}]
+            assert main(["query", sql, "--dir", served.url, "--format", "csv", *options]) == 0
+            assert capsys.readouterr().out.split() == ["hour", str(hour)]
 
 
 @pytest.mark.extended

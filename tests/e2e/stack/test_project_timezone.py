@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
+import lake
 from edgewater.settings.display import load_timezone
 from edgewater.testing import JobKit
 from lake.commits import open_commits
 from tests.support.forked import run
 from tests.support.processes import edgewater
+from tests.support.services.running_stack import RunningStack
 
 SETTINGS = Path("edgewater.toml")
 AFTER_MIDNIGHT = datetime(2026, 5, 31, 22, 30, tzinfo=UTC)
@@ -40,6 +42,20 @@ def test_query_and_new_views_follow_the_project_and_check_names_views_that_diffe
     run_command("jobs", "run", "days.sql")
     SETTINGS.write_text(SETTINGS.read_text().replace("Europe/Vienna", "Asia/Tokyo"))
     assert "of days stays Europe/Vienna, although the project's is Asia/Tokyo" in run_command("check", "days.sql")
+
+
+def test_up_records_the_zone_and_its_removal_and_a_backup_has_it(tmp_path):
+    stack = RunningStack(tmp_path / "edgewater-data", "--mqtt-port", "0", "--http-port", "0")
+    for settings, zone in (('[project]\ntimezone = "America/Chicago"\n', "America/Chicago"), ("[project]\n", "UTC")):
+        SETTINGS.write_text(settings)
+        with stack.start().product:
+            assert lake.open(stack.directory / "lake").timezone == zone
+            assert stack.interrupt() == 0
+        if zone != "UTC":
+            run_command("backup", "backups")
+
+    (copy,) = Path("backups").glob("*/lake")
+    assert lake.open(copy).timezone == "America/Chicago"
 
 
 def test_kit_finds_the_project_beside_the_job(tmp_path, monkeypatch):

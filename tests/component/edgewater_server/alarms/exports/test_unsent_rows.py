@@ -12,6 +12,7 @@ from edgewater_server.alarms.delivery import retries
 from edgewater_server.alarms.exports import result_export
 from edgewater_server.alarms.exports.unsent_rows import UnsentRows
 from lake.maintenance.scheduler import Maintenance
+from lake.project_zone import record_timezone
 from lake.tables.aggregate import partials_from
 from lake.user_transactions.minute_switch import MinuteSwitch
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
@@ -47,6 +48,24 @@ def list_sent(stack, column="day"):
 
 def compact(stack):
     return any("merged" in step for step in list(iter(Maintenance(stack.lake).step, None)))
+
+
+def test_ids_stay_and_no_row_is_sent_again_when_the_project_gets_a_zone(tmp_path, monkeypatch):
+    stacks = []
+    for name in ("utc", "chicago"):
+        (tmp_path / name).mkdir()
+        stacks.append(stack := AlarmSetup(tmp_path / name, EXPORT))
+        write(stack, 0)
+        restart(stack)
+        if name == "chicago":
+            monkeypatch.setenv("EDGEWATER_PROJECT__TIMEZONE", "America/Chicago")
+            record_timezone(stack.lake, "America/Chicago")
+        write(stack, 0, 1)  # The repeated row is known only by its id.
+        restart(stack, passes=2)
+
+    in_utc, in_chicago = ([json.loads(line) for line in stack.told.read_text().splitlines()] for stack in stacks)
+    assert [message["row"]["day"] for message in in_chicago] == [0, 1]
+    assert [(one["id"], one["row"]) for one in in_chicago] == [(one["id"], one["row"]) for one in in_utc]
 
 
 def test_start_after_compaction_reads_only_the_times_of_new_rows_in_both_tables(tmp_path, monkeypatch):

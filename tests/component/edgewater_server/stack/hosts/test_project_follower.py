@@ -25,6 +25,7 @@ from edgewater_server.stack.watched_files import Program, Version, read_program
 from edgewater_server.stack_files.configuration import StackConfig
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
+from lake.project_zone import find_timezone
 from lake.refresh import catalog_change
 from lake.snapshots.progress import ProgressStore
 from stream_jobs.cluster.digests import JOB_VARIABLE, PROJECT_LINK
@@ -194,6 +195,13 @@ def test_further_host_waits_for_the_first_digests(site: Site) -> None:
     site.poll()
     assert site.b.services.keys() == site.first.services.keys() == {"worker-site"}
     assert site.b.list_problems() == site.first.list_problems() == []
+
+
+def test_only_the_first_host_records_the_zone(site: Site) -> None:
+    for host, zone, recorded in ((site.b, "Asia/Tokyo", "UTC"), (site.first, "Europe/Vienna", "Europe/Vienna")):
+        with host.running():
+            ProjectWatch(host.lake, zone).check()
+        assert find_timezone(host.lake) == recorded
 
 
 def test_stale_host_does_not_remove_a_new_column(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

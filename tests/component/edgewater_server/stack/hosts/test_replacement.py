@@ -17,6 +17,7 @@ from edgewater.errors import FencedError, RetryError
 from edgewater.system.shared_files import last_good_files
 from edgewater_server.alarms import process as alarms_process
 from lake.commits import Commits, open_commits
+from lake.project_zone import find_timezone
 from lake.snapshots.progress import ProgressStore
 from stream_jobs.cluster.digests import OWN_FILE, ProjectDigests, decode_digests, write_digests
 from stream_jobs.cluster.generation import GENERATION_FILE, REPLACED_FILE, ReplacedError, claim_generation, is_replaced
@@ -96,7 +97,7 @@ def test_each_replaced_host_is_refused_until_its_mark_is_deleted(tmp_path: Path,
 def test_host_that_was_only_cut_off_writes_no_results_or_digests_and_stops(tmp_path: Path, original: FirstHost) -> None:
     job_lake = original.start_job()
     with original.running():
-        watch = ProjectWatch(open_commits(original.lake))
+        watch = ProjectWatch(open_commits(original.lake), "Asia/Tokyo")
     FirstHost(tmp_path, "spare").start_job()
 
     with pytest.raises(FencedError, match="replaced"):
@@ -106,6 +107,7 @@ def test_host_that_was_only_cut_off_writes_no_results_or_digests_and_stops(tmp_p
         assert not watch.has_first_retention()
     assert is_replaced(original.data)
     assert read_definer(tmp_path) == "spare"
+    assert find_timezone(open_commits(original.lake)) == "UTC"
 
 
 def test_replaced_host_does_not_apply_for_the_alarms(
