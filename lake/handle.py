@@ -84,13 +84,13 @@ class Lake:
         Args:
             at: None selects the latest snapshot. A transaction number selects the first snapshot that contains this
             transaction. A time selects the last snapshot published by then; it is a datetime with a time zone, an ISO
-            8601 string, or a string such as "10 minutes ago".
+            8601 string, or a string such as "10 minutes ago". A string without an offset is local in `timezone`.
 
         Raises:
             RejectError: The snapshot has expired or does not exist yet.
             RetryError: The transaction `at` is not published yet.
         """
-        return Snapshot(self._commits.snapshot(at).with_timezone(self.timezone))
+        return Snapshot(self._commits.snapshot(at, at_zone=self.timezone).with_timezone(self.timezone))
 
     def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
         """Return a transaction for a `with` block. Its changes become visible together when the block ends.

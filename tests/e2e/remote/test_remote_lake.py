@@ -238,7 +238,16 @@ def test_open_and_query_start_from_the_recorded_zone(tmp_path: Path, capsys: Any
         for options, zone, hour in (([], None, 1), (["--timezone", "UTC"], "UTC", 20)):
             assert lake.open(served.url, timezone=zone).query(sql).dicts() == [{"hour": hour}]
             assert main(["query", sql, "--dir", served.url, "--format", "csv", *options]) == 0
-            assert capsys.readouterr().out.split() == ["hour", str(hour)]
+            assert capsys.readouterr().out.split() == ['"hour"', str(hour)]
+
+        # By the clocks of UTC, this time would be hours ahead, and so would select the latest snapshot.
+        earlier = f"{datetime.now(ZoneInfo('Asia/Kolkata')) - timedelta(hours=1):%Y-%m-%d %H:%M}"
+        outcomes = [
+            observe(lambda place=place, at=at: lake.open(place).snapshot(at).transaction)
+            for place in (served.url, tmp_path)
+            for at in (earlier, f"{earlier}+05:30")
+        ]
+        assert outcomes == [outcomes[-1]] * 4
 
 
 @pytest.mark.extended
