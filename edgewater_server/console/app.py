@@ -369,7 +369,10 @@ class ConsoleApp:
         from edgewater_server.console.sql.query_api import preview_query
 
         sql = await _read_sql(request)
-        return JSONResponse(await run_in_threadpool(lambda: preview_query(self._get_local_snapshot(), sql)))
+        preview = await run_in_threadpool(
+            lambda: preview_query(self._get_local_snapshot(), sql, self._choose_timezone(request))
+        )
+        return JSONResponse(preview)
 
     async def _post_csv_query(self, request: Request) -> Response:
         from edgewater_server.console.sql.query_api import query_to_csv

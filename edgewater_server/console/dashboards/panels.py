@@ -435,7 +435,7 @@ class _PanelReader:
                 batch_rows=BATCH_ROWS,
                 is_confined=True,
             ) as result:
-                preview = preview_result(result, SQL_CHART_ROWS_MAX)
+                preview = preview_result(result, self._snapshot.timezone, SQL_CHART_ROWS_MAX)
         return {**preview, "parameters": list(parameters), "note": note.strip(), **self._describe_delays(panel)}
 
     def _choose_parameters(self, panel: SqlPanel) -> dict[str, object]:

@@ -1,6 +1,7 @@
 """Turn a query result that has a time column and numeric columns into line charts.
 
-Each numeric column becomes a plot, with one line for each combination of values in the string columns.
+Each numeric column becomes a plot, with one line for each combination of values in the string columns. A date
+is drawn at its midnight in the page's zone, and a time without a zone where that zone's clocks show it.
 
 Limits: the first `rows_max` rows, PLOTS_MAX plots, and LINES_MAX lines per plot.
 """
@@ -13,6 +14,8 @@ from typing import Any
 import pyarrow as pa
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
+from edgewater.system.zone_offsets import ZoneOffsets
+from edgewater.system.zone_rules import load_zone
 from lake.output.output_formats import is_number
 
 __all__ = ["ROWS_MAX", "QueryChart"]
@@ -28,7 +31,7 @@ _PROVENANCE_COLUMNS = {"epoch", "seq", "row"}
 class QueryChart:
     """Builds the chart of a query result incrementally, batch by batch."""
 
-    def __init__(self, schema: pa.Schema, rows_max: int) -> None:
+    def __init__(self, schema: pa.Schema, rows_max: int, page_timezone: str) -> None:
         times = [
             index
             for index, field in enumerate(schema)
@@ -46,6 +49,7 @@ class QueryChart:
         self._left_out: set[str] = set()
         self._rows = 0
         self._rows_max = rows_max
+        self._offsets = ZoneOffsets(load_zone(page_timezone))
 
     def add(self, batch: pa.RecordBatch) -> None:
         """Add a batch of rows, up to `rows_max` in total."""
@@ -61,6 +65,8 @@ class QueryChart:
         for row, us in enumerate(times_us):
             if us is None or not TIME_US_MIN <= us <= TIME_US_MAX:
                 continue
+            # Of a repeated time this takes the first. A skipped midnight moves forward, and so stays on its day.
+            offset_us = 0 if zone else self._offsets.compute(us, fold=0)
             key = " ".join(text[row] or "" for text in texts)[:_KEY_CHARACTERS_MAX]
             for index, values in numbers.items():
                 lines = self._lines[index]
@@ -70,7 +76,7 @@ class QueryChart:
                 if key not in lines and len(lines) == LINES_MAX:
                     self._left_out.add(key)
                     continue
-                lines.setdefault(key, []).append((us / 1e6, float(value)))
+                lines.setdefault(key, []).append(((us - offset_us) / 1e6, float(value)))
 
     def to_dict(self) -> dict[str, Any]:
         """Return the `plots` (empty if there is nothing to draw), the number of rows used and of lines left out."""

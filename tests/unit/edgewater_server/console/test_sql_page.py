@@ -4,6 +4,7 @@ import io
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from datetime import UTC, datetime
 from threading import Event
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pytest
@@ -65,6 +66,33 @@ def test_result_and_downloads_have_the_times_and_days_of_the_configured_zone(dir
     assert f'"{shown}","{shown[:10]}"' in page.post("/api/csv", json={"sql": LATE}).text
     book = CalamineWorkbook.from_filelike(io.BytesIO(page.post("/api/xlsx", json={"sql": LATE}).content))
     assert book.get_sheet_by_index(0).to_python() == [["ts", "day", "note"], [local, local.date(), "=1+1"]]
+
+
+@pytest.mark.parametrize(
+    ("configured", "browser"),
+    [(None, "America/Chicago"), (None, "America/Santiago"), ("Asia/Kolkata", "Europe/Vienna")],
+)
+@pytest.mark.parametrize(
+    ("column_type", "texts"),
+    [
+        ("DATE", ["2026-03-08", "2026-03-09", "2026-09-06", "2026-12-01"]),  # Santiago skips 6 September's midnight.
+        ("TIMESTAMP", ["2026-03-08 01:30", "2026-03-08 03:30", "2026-11-01 01:30"]),
+        ("TIMESTAMPTZ", ["2026-03-08 01:30:00Z", "2026-12-01 00:00:00+01:00"]),
+    ],
+)
+def test_charts_draw_dates_and_zoneless_times_in_the_zone_of_the_page(
+    directory, configured, browser, column_type, texts
+):
+    sql = " UNION ALL ".join(f"SELECT '{text}'::{column_type} AS ts, 1 AS total" for text in texts)
+    times = map(datetime.fromisoformat, texts)
+    expected = [[at.replace(tzinfo=at.tzinfo or ZoneInfo(configured or browser)).timestamp(), 1] for at in times]
+
+    page = connect(directory, configured)
+    result = page.post("/api/ask", params={"zone": browser}, json={"sql": sql}).json()
+    dashboard = {"name": "Days", "panels": [{"type": "sql", "sql": sql, "show": "chart"}]}
+    preview = page.post("/api/dashboard-preview", params={"zone": browser}, json={"dashboard": dashboard}).json()
+    for answer in (result, *preview["panels"]):
+        assert answer["chart"]["plots"][0]["lines"][0]["points"] == expected
 
 
 def test_viewer_may_download_a_workbook():

@@ -54,7 +54,7 @@ function useResult(query) {
     }
     let isCurrent = true;
     const sql = sortQuery(query.sql, query.sort);
-    settle(whileLoading(post("ask", { sql }))).then(({ data, error }) => {
+    settle(whileLoading(post("ask", { sql }, { zone }))).then(({ data, error }) => {
       if (isCurrent) {
         setOutcome({ data: data && { ...data, sql, sort: query.sort }, error });
       }
