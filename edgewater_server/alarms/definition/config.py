@@ -76,12 +76,15 @@ class AlarmConfig:
         self.message_zone = self.zone
         if self.zone is None and display_zone:
             self.message_zone = load_zone(display_zone)
+        self.query_zone = None
+        """The project's time zone, in which the rules' SQL runs. Without one, that of the lake applies."""
+        with skip_on_error():
+            self.query_zone = read_project_timezone(file)
         self.project_zone = None
         """The project's time zone, if schedules follow it."""
-        with skip_on_error():
-            if self.zone is None and (project_zone := read_project_timezone(file)):
-                self.zone = load_zone(project_zone)
-                self.project_zone = project_zone
+        if self.zone is None and self.query_zone:
+            self.zone = load_zone(self.query_zone)
+            self.project_zone = self.query_zone
 
         mail_context = {
             "timezone": str(self.message_zone) if self.message_zone else "",

@@ -5,6 +5,8 @@ answer for the other three. They all run only while the lake is up to date, and 
 and `ends_after` are measured in steady time, from one run to another, and are stored so that they continue after a
 restart. A result refers to the time at which its query started, even if a later pass applies it (`query_runner.py`).
 
+The SQL of `sql` and `table` rules runs in the project's time zone. A change of that zone counts as an edit of the rule.
+
 Limits: a query may run for TIMEOUT_S, and its rule then pauses nine times as long, but at most a minute.
 """
 
@@ -170,11 +172,12 @@ class QueryEvaluator:
         self._rules_set_at = self._timeline.steady
         self.problems.clear()
 
+        timezone = self._runner.timezone
         for key, condition in [*self._conditions.items()]:
             rule_name, device, _, _ = key
             rule = self._rules.get(rule_name)
             is_watched = rule is not None and rule.watches(device, device_details(device))
-            if key not in self._raised and not (rule and is_watched and condition.query == _checksum(rule)):
+            if key not in self._raised and not (rule and is_watched and condition.query == _checksum(rule, timezone)):
                 self._forget(key)
 
         now = self._timeline.now
@@ -183,7 +186,7 @@ class QueryEvaluator:
             if key not in self._conditions:  # An older version raised the alarm.
                 lasted = max(now - occurrence.since, timedelta(seconds=occurrence.alarm.hold_s))
                 self._conditions[key] = _Condition(
-                    _checksum(occurrence.alarm), occurrence.since, steady - lasted, steady
+                    _checksum(occurrence.alarm, timezone), occurrence.since, steady - lasted, steady
                 )
 
     def evaluate(self, snapshot: InternalSnapshot, send_intervals: SendIntervals) -> list[Occurrence]:
@@ -260,7 +263,7 @@ class QueryEvaluator:
     ) -> list[Occurrence | None]:
         now = at.now
         steady = at.steady
-        query = _checksum(alarm)
+        query = _checksum(alarm, self._runner.timezone)
         current = {occurrence.key: occurrence for occurrence in occurrences}
         ended: list[Occurrence | None] = []
 
@@ -332,11 +335,15 @@ def _group_change_rules(alarms: Iterable[AlarmRule]) -> list[list[AlarmRule]]:
     return [*changes_by_stream.values()]
 
 
-def _checksum(alarm: AlarmRule) -> int:
+def _checksum(alarm: AlarmRule, timezone: str) -> int:
     if change := alarm.change:
         condition = f"{alarm.stream} {alarm.reading} {change.rises} {change.amount} {change.within_s}"
     elif alarm.table:
         condition = f"{alarm.table} {alarm.lasts_s}"
     else:
         condition = alarm.sql
+
+    # Stored checksums without a zone are those of queries that ran in UTC.
+    if alarm.change is None and timezone not in ("UTC", "Etc/UTC"):
+        condition += f" {timezone}"
     return zlib.crc32(condition.encode())

@@ -89,6 +89,13 @@ class QueryRunner:
         self._cancelled: list[QueryRun] = []
         self._started_s: dict[str, float] = {}
         self._slow: set[str] = set()
+        self.timezone = "UTC"
+
+    def set_timezone(self, timezone: str) -> None:
+        """Run queries in `timezone`, and cancel those that have started in another zone."""
+        if timezone != self.timezone:
+            self.cancel_outdated(())
+            self.timezone = timezone
 
     def run(self, active: Iterable[AlarmRule], due: Iterable[AlarmRule], query: RuleQuery) -> dict[str, QueryRun]:
         """Start the `due` rules for which there is room, and return the runs that have ended, by rule.
@@ -116,7 +123,8 @@ class QueryRunner:
     def _start(self, rule: AlarmRule, query: RuleQuery) -> QueryRun:
         at = Moment(self._timeline.now, self._timeline.steady)
         # Threads cannot share a snapshot, which builds its views on demand.
-        run = self._runs[rule.name] = QueryRun(rule, at, query, self._lake.snapshot(), self._clock)
+        snapshot = self._lake.snapshot().with_timezone(self.timezone)
+        run = self._runs[rule.name] = QueryRun(rule, at, query, snapshot, self._clock)
         self._started_s[rule.name] = run.started_s
         return run
 

@@ -32,6 +32,7 @@ from edgewater_server.alarms.thresholds.values import IS_LIVE_SQL
 from lake.names.references import is_missing_name_error
 from lake.planner.expired_rows import find_complete_from_s, format_local_time
 from lake.planner.expiry_notes import list_inputs
+from lake.project_zone import find_timezone
 
 if TYPE_CHECKING:
     from lake.commits import Commits
@@ -91,9 +92,10 @@ def backtest_rules(
     ]
 
     histories = [*replay_changes(snapshot, alarms, device_details, send_intervals, since)]
+    local_snapshot = snapshot.with_timezone(find_timezone(lake, explicit=rules.query_zone))
     for alarm in alarms:
         if alarm.table:
-            histories += _replay_table(snapshot, alarm, device_details, send_intervals, (since, now))
+            histories += _replay_table(local_snapshot, alarm, device_details, send_intervals, (since, now))
         elif alarm.kind == RuleKind.NO_DATA and alarm.reading:
             occurrences += replay_silent_reading(snapshot, alarm, device_details, since, send_intervals)
         elif alarm.kind == RuleKind.NO_DATA:
