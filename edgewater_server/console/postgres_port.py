@@ -51,6 +51,7 @@ async def serve_postgres(
     access: Authenticator,
     get_snapshot: Callable[[], InternalSnapshot],
     dialect: str,
+    timezone: str,
 ) -> AsyncIterator[None]:
     """Serve `listener` in other threads while the context is open. `access` is used only in the running event loop."""
     loop = asyncio.get_running_loop()
@@ -61,8 +62,9 @@ async def serve_postgres(
         except CancelledError:
             raise RetryError("the console is stopping; try again later") from None
 
+    server = PostgresServer(listener, tls, ConsoleUsers(directory), sign_in, get_snapshot, Dialect(dialect), timezone)
     stack = ExitStack()
-    stack.enter_context(PostgresServer(listener, tls, ConsoleUsers(directory), sign_in, get_snapshot, Dialect(dialect)))
+    stack.enter_context(server)
     try:
         yield
     finally:

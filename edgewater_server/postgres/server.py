@@ -71,7 +71,8 @@ class PostgresServer:
     """Serves `listener` while its context is open.
 
     `sign_in` takes an address, a name and a password. It returns the user, or raises RejectError if they are wrong and
-    RetryError if there were too many attempts. `users` must not be shared with other threads.
+    RetryError if there were too many attempts. `users` must not be shared with other threads. A session starts in
+    `timezone`, unless its client asks for another.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class PostgresServer:
         sign_in: Callable[[str, str, str], ConsoleUser],
         get_snapshot: Callable[[], InternalSnapshot],
         dialect: Dialect = Dialect.DUCKDB,
+        timezone: str = "UTC",
     ) -> None:
         self._listener = listener
         self._tls = tls
@@ -89,6 +91,7 @@ class PostgresServer:
         self._sign_in = sign_in
         self._get_snapshot = get_snapshot
         self._dialect = dialect
+        self._timezone = timezone
         self._slots = threading.BoundedSemaphore(QUERIES_MAX)
         self._clients: set[_Client] = set()
         self._lock = threading.Condition()
@@ -168,7 +171,7 @@ class PostgresServer:
 
     def _run_session(self, client: _Client, request: SignInRequest) -> None:
         user = self._verify(client.address, request)
-        settings = SessionSettings(request.user, request.settings, self._dialect)
+        settings = SessionSettings(request.user, request.settings, self._dialect, self._timezone)
         with self._lock:
             if sum(other.account is not None for other in self._clients) >= SESSIONS_MAX:
                 raise PostgresError("53300", f"sorry, too many clients already; the limit is {SESSIONS_MAX}")

@@ -57,7 +57,6 @@ _SINGLE_VALUES = {
 }
 """The only value of a setting, and a pattern of the values that a client may ask for."""
 _DEFAULTS = {
-    "timezone": "UTC",
     "statement_timeout": "0",
     "default_transaction_isolation": "repeatable read",
     "transaction_isolation": "repeatable read",
@@ -128,15 +127,21 @@ class SettingChanges:
 
 
 class SessionSettings:
-    """The settings of `user`, by lower-case name. Raises PostgresError if one from the `startup` message is invalid."""
+    """The settings of `user`, by lower-case name. Raises PostgresError if one from the `startup` message is invalid.
 
-    def __init__(self, user: str, startup: Mapping[str, str], dialect: Dialect = Dialect.DUCKDB) -> None:
+    The session starts in `timezone`, unless `startup` has another.
+    """
+
+    def __init__(
+        self, user: str, startup: Mapping[str, str], dialect: Dialect = Dialect.DUCKDB, timezone: str = "UTC"
+    ) -> None:
         self.dialect = dialect
         self.changes = self._committed = SettingChanges({}, {})
         self._reported: dict[str, str] = {}
         self._initial = _CONSTANTS | _DEFAULTS | {name: value for name, (value, _) in _SINGLE_VALUES.items()}
         self._initial["session_authorization"] = user
         self._initial["search_path"] = dialect.schema
+        self._initial["timezone"] = timezone
         for name, value in startup.items():
             self._initial[name.lower()] = self._check(name.lower(), value)
 
@@ -145,6 +150,11 @@ class SessionSettings:
         values = {**self._initial, **self.changes.session}
         values["transaction_isolation"] = values["default_transaction_isolation"]
         return {**values, **self.changes.local}
+
+    @property
+    def reset_values(self) -> Mapping[str, str]:
+        """The values that the session started with, and that RESET restores."""
+        return self._initial
 
     @property
     def timezone(self) -> str:

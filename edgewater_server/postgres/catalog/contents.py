@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 import pyarrow as pa
 
+from edgewater_server.postgres.session_settings import get_display_name
 from edgewater_server.postgres.types import TYPES, find_type
 from lake.query.relations import Relation
 from lake.transaction_log.records import Column
@@ -42,7 +43,9 @@ _UNDERSCORED = ("numeric", "date", "time", "timestamp", "timestamptz", "interval
 """The types whose functions are named like `date_recv` instead of `int8recv`. ADBC chooses its decoder by that name."""
 
 
-def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, str], schema: str) -> list[Relation]:
+def build_base_relations(
+    tables: Sequence[ListedTable], settings: Mapping[str, str], reset_values: Mapping[str, str], schema: str
+) -> list[Relation]:
     """Return the relations `schema rows`, `type rows`, `table rows`, `column rows` and `setting rows`."""
     by_oid = _assign_oids(tables)
     schema_rows = [(CATALOG_OID, "pg_catalog"), (MAIN_OID, schema), (13000, "information_schema")]
@@ -50,6 +53,8 @@ def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, s
     for oid, table in by_oid.items():
         kind = "v" if table.is_view else "r"
         table_rows.append((oid, table.name, kind, len(table.schema)))
+
+    setting_rows = [(get_display_name(name), value, reset_values.get(name, "")) for name, value in settings.items()]
 
     type_fields = {
         "oid": int,
@@ -67,7 +72,7 @@ def build_base_relations(tables: Sequence[ListedTable], settings: Mapping[str, s
         _make_relation("type", type_fields, _list_types()),
         _make_relation("table", {"oid": int, "name": str, "kind": str, "width": int}, table_rows),
         _make_relation("column", column_fields, _list_columns(by_oid)),
-        _make_relation("setting", {"name": str, "value": str}, list(settings.items())),
+        _make_relation("setting", {"name": str, "value": str, "reset": str}, setting_rows),
     ]
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from threading import Event
 
 import pyarrow as pa
@@ -46,6 +46,8 @@ class CatalogDatabase:
     user: str
     settings: Mapping[str, str]
     schema: str = "main"
+    reset_values: Mapping[str, str] = field(default_factory=dict)
+    """The values that RESET restores."""
 
     def stream(
         self,
@@ -97,4 +99,4 @@ class CatalogDatabase:
         # Most drivers ask for the version or the types when they connect, which should not wait for the lake.
         needs_tables = any(name in sql for name in _NAMES_THAT_NEED_TABLES)
         tables = list_tables(self.snapshot, limits) if needs_tables else []
-        return [*build_base_relations(tables, self.settings, self.schema), *_VIEWS], sql
+        return [*build_base_relations(tables, self.settings, self.reset_values, self.schema), *_VIEWS], sql

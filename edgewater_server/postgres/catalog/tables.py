@@ -66,7 +66,7 @@ _FILLED_VIEWS = {
     "pg_roles": f"""SELECT {_OWNER_OID} AS oid, 'edgewater' AS rolname, -1 AS rolconnlimit,
         {_fill("false", "rolsuper rolinherit rolcreaterole rolcreatedb rolcanlogin rolreplication rolbypassrls")}""",
     "pg_user": "SELECT rolname AS usename, oid AS usesysid, false AS usecreatedb, false AS usesuper FROM pg_roles",
-    "pg_settings": """SELECT "setting name" AS name, "setting value" AS setting, "setting value" AS reset_val,
+    "pg_settings": """SELECT "setting name" AS name, "setting value" AS setting, "setting reset" AS reset_val,
         NULL::VARCHAR AS unit, 'string' AS vartype FROM "setting rows" """,
     "pg_tables": f"""SELECT {_LAKE_SCHEMA} AS schemaname, relname AS tablename, 'edgewater' AS tableowner,
         NULL::VARCHAR AS tablespace, {_fill("false", "hasindexes hasrules hastriggers rowsecurity")}

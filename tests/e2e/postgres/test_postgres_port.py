@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import asyncpg
+import httpx2
 import psycopg
 import pytest
 
@@ -24,6 +25,8 @@ from edgewater.tls.identity_files import CERTIFICATE
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
 from edgewater_server.console_users import set_password
+from lake.commits import open_commits
+from lake.project_zone import record_timezone
 from tests.support.data.lake_rows import readings
 from tests.support.ports import free_port
 from tests.support.processes import edgewater, edgewater_console
@@ -93,6 +96,19 @@ def test_console_serves_its_users_over_tls_while_its_pages_stay_plain(tmp_path, 
             with urllib.request.urlopen(f"{console.url}/signin.html", timeout=DEADLINE_S) as page:  # noqa: S310 - loopback
                 assert page.status == 200
             assert console.stop() == ""
+
+
+@pytest.mark.parametrize("display", ["", "Asia/Tokyo"])
+def test_console_without_settings_uses_the_zone_of_the_lake(tmp_path, monkeypatch, display):
+    monkeypatch.setenv("EDGEWATER_DISPLAY__TIMEZONE", display)
+    with open_commits(tmp_path / "lake", create=True) as commits:
+        record_timezone(commits, "America/Chicago")
+
+    with start_console(tmp_path) as console, psycopg.connect(console.port.uri) as connection:
+        assert connection.info.parameter_status("TimeZone") == "America/Chicago"
+        with httpx2.Client(base_url=console.url, timeout=DEADLINE_S) as page:
+            page.post("/api/session", json={"name": console.port.user, "password": console.port.password})
+            assert f'"timezone": "{display or "America/Chicago"}"' in page.get("/settings.js").text
 
 
 @pytest.mark.extended

@@ -41,7 +41,7 @@ class PostgresPort:
 
 
 @contextlib.contextmanager
-def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[PostgresPort]:
+def serve_postgres(directory: Path, dialect: str = "duckdb", timezone: str = "UTC") -> Iterator[PostgresPort]:
     """Add a viewer and a certificate to `directory`, which is a stack's directory or a lake, and serve its lake."""
     with contextlib.ExitStack() as stack:
         data_lake = stack.enter_context(lake.open(locate_lake(directory) or directory))
@@ -57,7 +57,7 @@ def serve_postgres(directory: Path, dialect: str = "duckdb") -> Iterator[Postgre
                 return unwrap_snapshot(data_lake.snapshot())
 
         async def serve() -> None:
-            async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot, dialect):
+            async with postgres_port.serve_postgres(listener, tls, directory, access, get_snapshot, dialect, timezone):
                 ready.set()
                 await asyncio.to_thread(stop.wait)
 

@@ -151,7 +151,7 @@ def test_result_columns_are_named_as_in_postgresql(catalog: CatalogDatabase) -> 
 
 
 def test_sessions_that_share_an_instance_see_their_own_user_and_settings(catalog: CatalogDatabase) -> None:
-    sql = "SELECT current_user, setting FROM pg_settings WHERE name = 'timezone'"
+    sql = "SELECT current_user, setting FROM pg_settings WHERE name = 'TimeZone'"
     assert ask(catalog, sql) == [("o'hara", "UTC")]
     assert ask(CatalogDatabase(catalog.snapshot, "bo", {"timezone": "Asia/Kolkata"}), sql) == [("bo", "Asia/Kolkata")]
 
@@ -171,7 +171,7 @@ def test_catalog_follows_its_snapshot_and_keeps_oids(tmp_path: Path) -> None:
 
 def test_tables_whose_names_have_the_same_checksum_get_different_oids() -> None:
     tables = [ListedTable(name, pa.schema([]), is_view=False) for name in ("plumless", "buckeroo")]
-    relations = build_base_relations(tables, {}, "main")
+    relations = build_base_relations(tables, {}, {}, "main")
     (rows,) = [relation.rows for relation in relations if relation.name == "table rows"]
     assert rows is not None
     assert len(set(rows["table oid"].to_pylist())) == 2

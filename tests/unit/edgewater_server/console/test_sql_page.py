@@ -89,7 +89,7 @@ def test_charts_draw_dates_and_zoneless_times_in_the_zone_of_the_page(
 
     page = connect(directory, configured)
     result = page.post("/api/ask", params={"zone": browser}, json={"sql": sql}).json()
-    dashboard = {"name": "Days", "panels": [{"type": "sql", "sql": sql, "show": "chart"}]}
+    dashboard = {"version": 1, "name": "Days", "panels": [{"kind": "sql", "sql": sql, "show": "chart"}]}
     preview = page.post("/api/dashboard-preview", params={"zone": browser}, json={"dashboard": dashboard}).json()
     for answer in (result, *preview["panels"]):
         assert answer["chart"]["plots"][0]["lines"][0]["points"] == expected
