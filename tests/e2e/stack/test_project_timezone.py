@@ -45,7 +45,8 @@ def test_query_and_new_views_follow_the_project_and_check_names_views_that_diffe
 
 
 def test_up_records_the_zone_and_its_removal_and_a_backup_has_it(tmp_path):
-    stack = RunningStack(tmp_path / "edgewater-data", "--mqtt-port", "0", "--http-port", "0")
+    options = ("--config", str(tmp_path / SETTINGS), "--mqtt-port", "0", "--http-port", "0")
+    stack = RunningStack(tmp_path / "edgewater-data", *options)
     for settings, zone in (('[project]\ntimezone = "America/Chicago"\n', "America/Chicago"), ("[project]\n", "UTC")):
         SETTINGS.write_text(settings)
         with stack.start().product:
