@@ -122,7 +122,7 @@ def _add_filter_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--job", metavar="NAME", help="only dead letters that this job rejected")
     parser.add_argument("--mapping", metavar="NAME", help="only dead letters that this mapping rejected")
     parser.add_argument("--other", action="store_true", help="only dead letters that no job or mapping rejected")
-    parser.add_argument("--since", metavar="TIME", help=f"only since {TIME_FORMATS}")
+    parser.add_argument("--since", metavar="TIME", help=f"the start: {TIME_FORMATS}")
 
 
 def add_limit_option(parser: argparse.ArgumentParser, default: int) -> None:

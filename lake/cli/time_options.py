@@ -8,7 +8,7 @@ from lake.query.timestamps import format_time_option
 
 __all__ = ["TIME_FORMATS", "print_local_period"]
 
-TIME_FORMATS = "an age such as 2h, 2026-03-01T08:00+01:00, or a day in the project's zone: 2026-03-01, today, yesterday"
+TIME_FORMATS = "an age (2h), a time (2026-03-01T08:00+01:00) or a day in the project's zone (2026-03-01, yesterday)"
 
 
 def print_local_period(start: datetime | None, end: datetime | None, timezone: str) -> None:

@@ -5,7 +5,6 @@ Limits: the console's limits on time and memory apply, whatever the caller allow
 
 from __future__ import annotations
 
-import re
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
@@ -35,7 +34,7 @@ from lake.query.remote_messages import (
     TakeSnapshot,
 )
 from lake.query.result import Result
-from lake.query.timestamps import parse_timestamp
+from lake.query.timestamps import is_local_time, parse_timestamp
 from lake.snapshot import Snapshot, Table
 from lake.snapshots.time_travel import parse_snapshot_selector
 
@@ -43,8 +42,6 @@ from .address import ConsoleAddress
 from .transport import RemoteStream, send_command
 
 __all__ = ["RemoteLake", "RemoteSnapshot", "RemoteTable"]
-
-_DAY_OR_TIME = re.compile(r"\s*(\d{4}-|today|yesterday)")
 
 
 class RemoteLake(Lake):
@@ -84,7 +81,7 @@ class RemoteLake(Lake):
     def snapshot(self, at: int | str | datetime | None = None, *, keep_s: float = SNAPSHOT_KEPT_S) -> Snapshot:
         """Return a snapshot that the console keeps for up to `keep_s`. See `Lake.snapshot()`."""
         # The console is not told the zone here. It gets an age as it is, so that its own clock counts.
-        if isinstance(at, str) and _DAY_OR_TIME.match(at):
+        if isinstance(at, str) and is_local_time(at):
             at = parse_snapshot_selector(at, time.time_ns() // 1000, self.timezone)
         selector = _format_time(at) if isinstance(at, datetime) else at
         with self._lock:

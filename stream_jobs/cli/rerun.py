@@ -71,7 +71,9 @@ def add_rerun_command(commands: Any, directory: str) -> None:
     )
     rerun.add_argument("file", type=Path, metavar="FILE.py", help="the job file")
     add_lake_option(rerun, directory)
-    rerun.add_argument("--from", dest="since", metavar="TIME", help=f"keep the results before {TIME_FORMATS}")
+    rerun.add_argument(
+        "--from", dest="since", metavar="TIME", help=f"keep earlier results; the start is {TIME_FORMATS}"
+    )
     rerun.add_argument("--diff", action="store_true", help="show what would change, and change nothing")
     add_accept_failures_option(rerun)
     rerun.set_defaults(run=_run_backfill)

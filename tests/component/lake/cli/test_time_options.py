@@ -109,6 +109,12 @@ def test_backtest_starts_at_local_midnight(monkeypatch):
     assert starts == [DAY_START]
 
 
+@pytest.mark.parametrize(("options", "start"), [([], "2020-01-01 06:00"), (["--timezone", "UTC"], "2020-01-01 00:00")])
+def test_snapshot_is_selected_at_local_midnight_unless_a_zone_is_given(options, start, capsys):
+    assert main(["query", "SELECT 1", "--dir", "site/lake", "--at", "2020-01-01", *options]) == 1
+    assert f"no snapshot yet at {start}" in capsys.readouterr().err
+
+
 def test_logs_start_at_local_midnight(capsys):
     lines = {"before": DAY_START - timedelta(seconds=1), "after": DAY_START}
     Path("site/run").mkdir()
