@@ -16,7 +16,6 @@ from tests.component.edgewater_server.alarms.test_control_loop import PUMP, Site
 
 CHICAGO = "America/Chicago"
 PROJECT = f'[project]\ntimezone = "{CHICAGO}"\n'
-LOG = '[to.log]\nfile = "alarms.log"\n'
 HOUR = "hour(TIMESTAMPTZ '2026-03-02 03:00:00+00')"
 """It is 3 in UTC, and 21 in Chicago."""
 
@@ -24,6 +23,10 @@ HOUR = "hour(TIMESTAMPTZ '2026-03-02 03:00:00+00')"
 def format_rule(name, condition, action=""):
     sql = f"SELECT 'well' AS device WHERE {condition}"
     return f'[[alarms]]\nname = "{name}"\ndevice = "well"\nsql = "{sql}"\nto = "log"\n{action}\n'
+
+
+def format_receiver(site):
+    return f'[to.log]\nfile = "{site.folder / "alarms.log"}"\n'
 
 
 def list_alarms(site):
@@ -48,7 +51,8 @@ def site(tmp_path):
 def test_sql_rule_runs_in_the_zone_of_the_project_or_else_of_the_lake(site, settings, recorded):
     record_timezone(site.lake, recorded)
     other_zones = '[display]\ntimezone = "Asia/Tokyo"\n[alarm]\ntimezone = "Europe/Vienna"\n'
-    site.start(settings + other_zones + LOG + format_rule("local", f"{HOUR} = 21") + format_rule("utc", f"{HOUR} = 3"))
+    rules = format_rule("local", f"{HOUR} = 21") + format_rule("utc", f"{HOUR} = 3")
+    site.start(settings + other_zones + format_receiver(site) + rules)
     site.run(1, 61)
     assert [alarm["rule"] for alarm in list_alarms(site)] == ["local"]
 
@@ -73,7 +77,7 @@ def test_upgrade_keeps_alarms_that_hold_and_ends_others_without_starting_a_machi
     with monkeypatch.context() as release:  # 0.9 ran every query in UTC, and stored the checksum of its text.
         release.setattr("edgewater_server.alarms.service.find_timezone", lambda *_, **__: "UTC")
         release.setattr(query_rules, "_checksum", lambda rule, _: zlib.crc32(rule.sql.encode()))
-        site.start(PROJECT + LOG + PUMP + rules)
+        site.start(PROJECT + format_receiver(site) + PUMP + rules)
         site.run(1, 61)
         site.service.close()
     before = list_alarms(site)
