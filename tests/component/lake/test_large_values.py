@@ -174,7 +174,9 @@ def test_exports_keep_every_value(here: lake.Lake) -> None:
     workbook, parquet = io.BytesIO(), io.BytesIO()
     write_excel(result.schema, result.arrow().to_batches(), workbook)
     write_parquet(result.schema, result.arrow().to_batches(), parquet)
-    sheet = CalamineWorkbook.from_filelike(io.BytesIO(workbook.getvalue())).get_sheet_by_name("result")
+    sheet = CalamineWorkbook.from_filelike(io.BytesIO(workbook.getvalue())).get_sheet_by_name(
+        "result", load_merged_cells=False
+    )
     for _, *rows in (csv.reader(io.StringIO(result.csv())), sheet.to_python()):
         assert [(json.loads(wave or "null"), bytes.fromhex(photo)) for wave, photo in rows] == expected
     assert [

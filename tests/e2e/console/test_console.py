@@ -91,7 +91,11 @@ def test_console_api_and_event_stream_report_running_services_and_readings(conso
 def test_console_of_a_stack_downloads_a_workbook_in_the_zone_of_its_settings(console: str) -> None:
     sql = "SELECT TIMESTAMPTZ '2026-03-01 20:10:00Z' AS noted, value FROM latest WHERE name = 'pressure'"
     with urllib.request.urlopen(f"{console}/api/xlsx", json.dumps({"sql": sql}).encode(), DEADLINE_S) as answer:  # noqa: S310 - of the console
-        rows = CalamineWorkbook.from_filelike(io.BytesIO(answer.read())).get_sheet_by_index(0).to_python()
+        rows = (
+            CalamineWorkbook.from_filelike(io.BytesIO(answer.read()))
+            .get_sheet_by_index(0, load_merged_cells=False)
+            .to_python()
+        )
     assert rows == [["noted", "value"], [datetime.fromisoformat("2026-03-02 01:40"), 1.8]]
 
 

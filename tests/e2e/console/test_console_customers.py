@@ -190,7 +190,11 @@ def test_customer_on_a_phone_sees_all_fifteen_devices_and_downloads_last_month(b
         choose(browser, "#downloading", button)
         browser.until("!$('#downloading')")
     rows = list(csv.DictReader(wait_for_download(tmp_path, "*.csv").read_text("utf-8-sig").splitlines()))
-    sheet = CalamineWorkbook.from_path(wait_for_download(tmp_path, "*.xlsx")).get_sheet_by_index(0).to_python()
+    sheet = (
+        CalamineWorkbook.from_path(wait_for_download(tmp_path, "*.xlsx"))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert sorted({row["device"] for row in rows}) == list_devices("oakfield")
     assert len({row["ts"][:7] for row in rows}) == 1
     assert len(sheet) == len(rows) + 1

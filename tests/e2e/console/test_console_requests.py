@@ -186,7 +186,11 @@ def test_sql_page_inserts_names_folds_internal_tables_and_downloads_the_shown_re
     browser.value(f"$('textarea').value = 'SELECT'; {click.format('offset')}")
     assert browser.value("$('textarea').value") == 'SELECT "offset"'
     browser.value(click.format("Excel"))
-    rows = CalamineWorkbook.from_path(wait_for_download(tmp_path, "result.xlsx")).get_sheet_by_index(0).to_python()
+    rows = (
+        CalamineWorkbook.from_path(wait_for_download(tmp_path, "result.xlsx"))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert rows[0] == ["ts", "device", "name", "value"]
     gate.failing = ("/api/xlsx",)
     browser.until("$('#answer button:disabled') === null")

@@ -133,7 +133,9 @@ def read_csv(text):
 
 
 def read_workbook(content):
-    return CalamineWorkbook.from_filelike(io.BytesIO(content)).get_sheet_by_index(0).to_python()
+    return (
+        CalamineWorkbook.from_filelike(io.BytesIO(content)).get_sheet_by_index(0, load_merged_cells=False).to_python()
+    )
 
 
 def parse_cell(cell):

@@ -78,7 +78,9 @@ def write(table):
 
 
 def read_rows(workbook):
-    return CalamineWorkbook.from_filelike(io.BytesIO(workbook)).get_sheet_by_index(0).to_python()
+    return (
+        CalamineWorkbook.from_filelike(io.BytesIO(workbook)).get_sheet_by_index(0, load_merged_cells=False).to_python()
+    )
 
 
 def read_part(workbook, name):

@@ -65,7 +65,10 @@ def test_result_and_downloads_have_the_times_and_days_of_the_configured_zone(dir
     assert page.post("/api/ask", json={"sql": LATE}).json()["rows"] == [[shown, shown[:10], "=1+1"]]
     assert f'"{shown}","{shown[:10]}"' in page.post("/api/csv", json={"sql": LATE}).text
     book = CalamineWorkbook.from_filelike(io.BytesIO(page.post("/api/xlsx", json={"sql": LATE}).content))
-    assert book.get_sheet_by_index(0).to_python() == [["ts", "day", "note"], [local, local.date(), "=1+1"]]
+    assert book.get_sheet_by_index(0, load_merged_cells=False).to_python() == [
+        ["ts", "day", "note"],
+        [local, local.date(), "=1+1"],
+    ]
 
 
 @pytest.mark.parametrize(

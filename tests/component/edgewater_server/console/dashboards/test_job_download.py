@@ -98,7 +98,11 @@ def test_customer_gets_each_column_only_for_their_devices_in_its_panels(download
 
 def test_workbook_has_local_times_numbers_and_no_formula(download):
     answer = download("oak", format="xlsx", zone="Europe/Berlin")
-    cells = CalamineWorkbook.from_filelike(io.BytesIO(answer.content)).get_sheet_by_index(0).to_python()
+    cells = (
+        CalamineWorkbook.from_filelike(io.BytesIO(answer.content))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert cells[1] == [NOON.replace(hour=13, tzinfo=None), "oak-1", 2, "=1+1"]
 
 

@@ -194,7 +194,11 @@ def test_download_has_the_customers_numbers_and_texts_in_the_period(page):
     assert [(row["value"], row["text"]) for row in rows if row["device"] == "oak-01"] == [("1.5", ""), ("", "'=1+1")]
 
     answer = get(page, "oak", "download", format="xlsx", device="oak-01", zone="Etc/Unknown")
-    cells = CalamineWorkbook.from_filelike(io.BytesIO(answer.content)).get_sheet_by_index(0).to_python()
+    cells = (
+        CalamineWorkbook.from_filelike(io.BytesIO(answer.content))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert [row[3:] for row in cells] == [["value", "text"], [1.5, ""], ["", "=1+1"]]
     assert "readings-2024-03-15.xlsx" in answer.headers["content-disposition"]
 

@@ -162,7 +162,11 @@ def test_download_has_the_intervals_of_measurements_and_states_and_only_of_visib
     states = [(row["state"], float(row["duration_s"])) for row in rows if row["device"] == "press"]
     assert states == [("'=RUN", 3600), ("'=RUN", 1800), ("JAM", 1800)]
 
-    sheet = CalamineWorkbook.from_filelike(download(tmp_path, lines[1:2], "xlsx")).get_sheet_by_index(0).to_python()
+    sheet = (
+        CalamineWorkbook.from_filelike(download(tmp_path, lines[1:2], "xlsx"))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert sheet[0] == ["ts", "device", "label", "name", "mean", "min", "max", "count"]
     assert sheet[1][1:] == ["plug", "plug", "raw", 1000, 0, 2000, 2]
 

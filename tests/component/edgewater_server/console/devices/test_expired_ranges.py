@@ -136,7 +136,11 @@ def test_download_of_a_whole_period_has_the_plain_columns_and_no_note(page):
 
 def test_workbook_has_the_customers_device_of_which_only_minutes_are_left(page):
     answer = get(page, "download", 3.0625, 2.9375, device="", format="xlsx")
-    cells = CalamineWorkbook.from_filelike(io.BytesIO(answer.content)).get_sheet_by_index(0).to_python()
+    cells = (
+        CalamineWorkbook.from_filelike(io.BytesIO(answer.content))
+        .get_sheet_by_index(0, load_merged_cells=False)
+        .to_python()
+    )
     assert {row[1] for row in cells[1:]} == {"oak-1", "oak-old"}
 
 
