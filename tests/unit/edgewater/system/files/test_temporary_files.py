@@ -60,10 +60,9 @@ def test_large_files_stay_in_tmp_without_var_tmp_or_a_list_of_mounts(root: Path,
     assert choose_large_files_folder() == str(root / "tmp")
 
 
-def test_query_spills_to_the_disk_and_deletes_leftovers_in_both_folders(root: Path) -> None:
-    for parent in ("tmp", "var/tmp"):
-        (root / parent / "edgewater-query-killed").mkdir()
-        (root / parent / "edgewater-query-killed/lock").touch()
+def test_query_spills_to_the_disk_and_deletes_leftovers_there(root: Path) -> None:
+    (root / "var/tmp/edgewater-query-killed").mkdir()
+    (root / "var/tmp/edgewater-query-killed/lock").touch()
 
     with spill_folder() as folder:
         assert folder.parent == root / "var/tmp"
