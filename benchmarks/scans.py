@@ -1,9 +1,8 @@
-"""Measure the peak memory and the CPU time of `scan()`, beside an unsorted query and the scans of earlier releases.
+"""Measure the peak memory and the CPU time of `scan()`, beside an unsorted query.
 
 python benchmarks/scans.py [--quick]
 
-Each figure is from a new process, and includes its start. The releases come from the git history: 0.7 did not sort, and
-0.8 sorted all rows at once. `--quick` leaves them out.
+Each figure is from a new process, and includes its start.
 """
 
 from __future__ import annotations
@@ -22,10 +21,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.measure import Usage, row, run_measured
-from tests.support.services.released_wheels import export_source
 
 ROOT = Path(__file__).resolve().parents[1]
-RELEASES = {"0.7": "51d716c7", "0.8": "cf45a514"}
 START_US = 1_767_225_600_000_000
 TIME = pa.timestamp("us", tz="UTC")
 DEVICES = 100
@@ -56,27 +53,22 @@ def fill_lake(folder: Path, readings: int, pictures: int) -> None:
             opened.commit({"readings": rows, "photos": pa.table(photos)})
 
 
-def measure(source: Path, folder: Path, call: str, rows: int) -> Usage:
-    """Run `call` on the lake in `folder`, with the code in `source`."""
+def measure(folder: Path, call: str, rows: int) -> Usage:
+    """Run `call` on the lake in `folder`."""
     program = f"import lake; print(lake.open({str(folder)!r}).{call}.arrow().num_rows)"
-    lines, usage = run_measured([sys.executable, "-c", program], source, {**os.environ, "PYTHONPATH": str(source)})
+    lines, usage = run_measured([sys.executable, "-c", program], ROOT, {**os.environ, "PYTHONPATH": str(ROOT)})
     if lines != [str(rows)]:
-        sys.exit(f"{call} in {source} returned {lines} rows instead of {rows}")
+        sys.exit(f"{call} returned {lines} rows instead of {rows}")
     return usage
 
 
-def compare(label: str, folder: Path, table: str, column: str | None, rows: int, releases: dict[str, Path]) -> None:
-    """Print the usage of the checkout's scan, and its ratio to that of each other way to read the rows."""
-    scan = f"table({table!r}).scan({[column] if column else None})"
-    own = measure(ROOT, folder, scan, rows)
-    query = f"query('SELECT {column or '*'} FROM {table}')"  # noqa: S608 - constants
-    others = {"unsorted query": measure(ROOT, folder, query, rows)}
-    for version, source in releases.items():
-        others[f"`scan()` of {version}"] = measure(source, folder, scan, rows)
+def compare(label: str, folder: Path, table: str, column: str | None, rows: int) -> None:
+    """Print the usage of a scan, and its ratio to that of an unsorted query."""
+    scan = measure(folder, f"table({table!r}).scan({[column] if column else None})", rows)
+    query = measure(folder, f"query('SELECT {column or '*'} FROM {table}')", rows)  # noqa: S608 - constants
 
-    print(row(label, "`scan()`", own.peak_mb, own.cpu_s, "", ""))
-    for name, other in others.items():
-        print(row("", name, other.peak_mb, other.cpu_s, own.peak_mb / other.peak_mb, own.cpu_s / other.cpu_s))
+    print(row(label, "`scan()`", scan.peak_mb, scan.cpu_s, "", ""))
+    print(row("", "unsorted query", query.peak_mb, query.cpu_s, scan.peak_mb / query.peak_mb, scan.cpu_s / query.cpu_s))
 
 
 def main() -> None:
@@ -88,17 +80,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as work:
         folder = Path(work, "lake")
         fill_lake(folder, readings, pictures)
-        releases = {}
-        if not is_quick:
-            releases = {version: export_source(commit, Path(work, commit)) for version, commit in RELEASES.items()}
-        for source in (ROOT, *releases.values()):
-            measure(source, folder, "table('photos').scan(['ts'])", pictures)  # This compiles the source.
+        measure(folder, "table('photos').scan(['ts'])", pictures)  # This compiles the source.
 
         print(row("rows", "read by", "peak MB", "CPU s", "memory of `scan()`, ratio", "CPU of `scan()`, ratio"))
         print(row(*["---"] * 6))
-        compare(f"one column of {readings:,} readings", folder, "readings", "value", readings, releases)
-        compare("all their columns", folder, "readings", None, readings, releases)
-        compare(f"{pictures:,} pictures", folder, "photos", None, pictures, releases)
+        compare(f"one column of {readings:,} readings", folder, "readings", "value", readings)
+        compare("all their columns", folder, "readings", None, readings)
+        compare(f"{pictures:,} pictures", folder, "photos", None, pictures)
     print("each read has all rows")
 
 

@@ -14,9 +14,9 @@ out unless `influxd` is on the PATH.
 
 As root, each site has an ext4 loop device of its own, whose counters include the journal. A process's writes are only
 the pages that it has dirtied. Memory is the PSS that a site would have alone on the machine. Use `--python` for an
-installation without pandas, which pyarrow would load; a9dbad88 needs amqtt there. Delays are measured last, so that a
-saving that only makes results later shows as such. Each probe is a sensor's second value, because a first one is
-written at once in case it raises an alarm.
+installation without pandas, which pyarrow would load. Delays are measured last, so that a saving that only makes
+results later shows as such. Each probe is a sensor's second value, because a first one is written at once in case it
+raises an alarm.
 
 With `--history-days`, the site runs alone with that much history, whose charts are opened again and again while the
 alarms are probed (see `support/aged_site_run.py`). Building a year takes minutes, so `--history-folder` keeps it.

@@ -20,7 +20,7 @@ from edgewater.system.pip_settings import build_uv_environment, list_uv_options,
 _PIP = (sys.executable, "-m", "pip")
 _UV_LOCK = Path(__file__).resolve().parents[1] / "requirements" / "uv.txt"
 _LOCKED = ("--no-deps", "--require-hashes", "--requirement")
-"""A lock file is complete. With dependencies, pip would look beyond it for `pwdlib[argon2]` once a newer one exists."""
+"""A lock file is complete. With dependencies, pip would look beyond it for newer packages that have extras."""
 _RESOLUTIONS = {"newest": "highest", "lowest": "lowest-direct"}
 
 
