@@ -20,7 +20,7 @@ from stream_jobs.mappings.definition.config import parse_mappings
 
 START_S = 1_790_000_000
 PLANT_KEYS = 'topic = "plant/+/state"\ndevice = "{1}"\ntime = "at"'
-TASMOTA_KEYS = 'preset = "tasmota"\nignore = ["TempUnit"]'
+TASMOTA_KEYS = 'preset = "tasmota"\ntimezone = "UTC"\nignore = ["TempUnit"]'
 """Older releases drop that field, and a comparison needs the same rows."""
 
 

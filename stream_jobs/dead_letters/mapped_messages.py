@@ -91,10 +91,10 @@ def decode_letter(
     if paths is not None and (count := sum(item.count_values() for item in items)) < len(paths):
         raise RejectError(f"mapping {mapping.name} now stores only {count} of its {len(paths)} values")
     if mapping.expects_times and any(item.time_received for item in items):
-        # The letter is the only copy of the true time.
+        # The letter can wait until the mapping reads the true time.
         raise RejectError(
             f"mapping {mapping.name}: the field that `time` names is missing or cannot be read; correct `time` or set "
-            "`time_format`. To store the time of receipt instead, give --config a copy of the settings without `time`"
+            '`time_format`. To store the time of receipt instead, give --config a copy of the settings with time = ""'
         )
     return DecodedLetter(mapping, items, remaining)
 

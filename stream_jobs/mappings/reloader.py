@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from edgewater.errors import EdgewaterError
+from edgewater.settings.project import read_project_timezone
 from edgewater.settings.toml_file import FILE_BYTES_MAX, TomlFile
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.notices import Notice
@@ -109,7 +110,8 @@ class MappingReloader:
 
     def _load(self, digest: str, *, allow_empty: bool) -> _Version:
         document = TomlFile.read(self._path)
-        return _Version(digest, parse_document(document, allow_empty=allow_empty), document)
+        mappings = parse_document(document, allow_empty=allow_empty, project_zone=read_project_timezone(self._path))
+        return _Version(digest, mappings, document)
 
     def _apply_saved_version(self, sources: MappingSources, now_s: float) -> None:
         digest = self._read_digest()

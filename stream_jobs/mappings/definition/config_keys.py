@@ -39,9 +39,15 @@ KEYS: Map[str, tuple[str, str]] = {
     "device": ("text", "the device: {1} is level 1 of the topic from 0, {1:} several levels, {field:a.b} a field"),
     "device_digests": ("boolean", "end a device's name with a digest if it is too long, instead of cutting it"),
     "stream": ("text", "stream of the rows (default: readings)"),
-    "time": ("text", "field with the time: ISO 8601, or seconds, ms, us or ns since 1970 (default: time of receipt)"),
+    "time": (
+        "text",
+        'field with the time (ISO 8601 or Unix time), or "" for the receipt (default: ts, time or timestamp)',
+    ),
     "time_format": ("text", 'format of any other time, such as %d.%m.%Y %H:%M; time may be "{field:day} {field:hour}"'),
-    "timezone": ("text", "time zone of times without an offset, such as Europe/Vienna (default: UTC)"),
+    "timezone": (
+        "text",
+        "time zone of times without an offset, such as Europe/Vienna (default: UTC, unless they show the local time)",
+    ),
     "reading": (
         "text",
         "reading name for a plain value or for the field `value` (default: {-1}, the last level)",

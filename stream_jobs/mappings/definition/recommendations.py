@@ -18,18 +18,13 @@ class Recommendation:
     topics: tuple[str, ...]
     ends_offline: tuple[str, ...]
     ignore_topics: tuple[str, ...] = ()
-    uses_receipt_time: bool = False
-    """Whether to write `time = ""`."""
 
 
 RECOMMENDATIONS = {
     "zigbee2mqtt": Recommendation(topics=("zigbee2mqtt/#",), ends_offline=("power",)),
-    # RESULT repeats each POWER message. Those have no time, so the device's clock would put the others out of order.
+    # RESULT repeats each POWER message.
     "tasmota": Recommendation(
-        topics=("tele/#", "stat/#"),
-        ignore_topics=("stat/#/RESULT",),
-        ends_offline=("ENERGY.Power*",),
-        uses_receipt_time=True,
+        topics=("tele/#", "stat/#"), ignore_topics=("stat/#/RESULT",), ends_offline=("ENERGY.Power*",)
     ),
     "shelly": Recommendation(topics=("+/events/rpc", "+/online"), ends_offline=("*power",)),
     "shelly1": Recommendation(topics=("shellies/#",), ends_offline=("*power",)),

@@ -18,19 +18,16 @@ _OFFSET_MAX_US = 120_000_000
 _OTHER_ZONE = "Asia/Tokyo"
 _REPEATING_PRESETS = ("zigbee2mqtt", "zwave")
 """These gateways publish cached values again with their old times, which says nothing about a clock."""
-_IMMEDIATE_PRESETS = ("tasmota", "rtl_433")
-"""These send local times and keep no backlog, so the time of receipt is as good as a correct clock."""
 
 
 def check_clocks(draft: Draft, arrivals_us: Map[SampledMessage, int], now_us: int) -> None:
-    """Ask about the devices whose times are off, or use the time of receipt where that loses nothing."""
+    """Ask about the devices whose times are off."""
     if not arrivals_us:
         return
 
     for table, findings in zip(draft.tables, draft.findings, strict=True):
-        timed = {key: value for key, value in table.items() if value}  # This drops `time = ""`.
-        offsets_us = _measure_offsets_us(timed, draft.samples, arrivals_us, now_us)
-        zoned_offsets_us = _measure_offsets_us(timed | {"timezone": _OTHER_ZONE}, draft.samples, arrivals_us, now_us)
+        offsets_us = _measure_offsets_us(table, draft.samples, arrivals_us, now_us)
+        zoned_offsets_us = _measure_offsets_us(table | {"timezone": _OTHER_ZONE}, draft.samples, arrivals_us, now_us)
 
         descriptions = []
         is_local = False
@@ -45,12 +42,8 @@ def check_clocks(draft: Draft, arrivals_us: Map[SampledMessage, int], now_us: in
 
         problem = f"the times of {list_some(descriptions)} differ from this machine's clock"
         remedy = 'set timezone = "Europe/Vienna" or yours' if is_local else "set the clock that is wrong"
-        if table.get("preset") in _IMMEDIATE_PRESETS:
-            table["time"] = ""
-            findings.append(Finding("assumed", f'{problem}, so time = "" ignores them; before you remove it, {remedy}'))
-        else:
-            text = f"{problem}; is that their true time? If not, {remedy}"
-            findings.append(Finding("question", text, ({"time": "", "time_format": ""},)))
+        text = f"{problem}; is that their true time? If not, {remedy}"
+        findings.append(Finding("question", text, ({"time": "", "time_format": ""},)))
 
 
 def _measure_offsets_us(

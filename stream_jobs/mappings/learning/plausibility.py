@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value
 from stream_jobs.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
+from stream_jobs.mappings.decoding.time_formats import list_time_formats
 from stream_jobs.mappings.definition.presets import PRESETS
 from stream_jobs.mappings.definition.rules import Mapping
 
@@ -24,7 +25,7 @@ from .field_kinds import (
     last_key,
 )
 from .samples import Finding, Keys, LeafPath, format_path, list_some
-from .time_fields import has_no_zone, is_other_moment, is_time, list_time_formats, suggests_time
+from .time_fields import has_no_zone, is_other_moment, is_time, suggests_time
 from .tracing import Row, Trace
 
 __all__ = ["check_stored_values", "check_times", "format_time", "list_field_names"]
@@ -78,6 +79,8 @@ def check_times(
 
     findings: dict[object, Finding] = {}
     times_us = [row.time_us for sample_rows in rows for row in sample_rows if row.time_us is not None]
+    if not times_us and any(rule.ignores_bare_times for rule in mapping.rules):
+        return []  # The preset means to use the time of receipt.
     if far_us := [time_us for time_us in times_us if not -_PAST_MAX_US < time_us - now_us < _FUTURE_MAX_US]:
         text = f"a row has the time {format_time(far_us[0])}; is the clock wrong, or does it count from another start?"
         findings["far"] = Finding("question", text, ({"time": "", "time_format": ""},))
@@ -110,10 +113,10 @@ def check_times(
 
 
 def _has_time_switched_off(mapping: Mapping) -> bool:
-    """Return True if `time = ""` deliberately replaces a preset's time."""
-    if not mapping.preset or any(rule.time for rule in mapping.rules):
+    """Return True if `time = ""` deliberately replaces the messages' times."""
+    if any(rule.time or rule.finds_own_time for rule in mapping.rules):
         return False
-    return any(rule.time for rule in PRESETS[mapping.preset].rules(""))
+    return not mapping.preset or any(rule.time for rule in PRESETS[mapping.preset].rules(""))
 
 
 def _check_nested_time(trace: Trace) -> Finding | None:

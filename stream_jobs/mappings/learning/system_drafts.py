@@ -26,10 +26,6 @@ _NOTES = {
     ),
     "keep_alive": "the mapping may publish to R/PORTAL/keepalive, without which a GX device stops after a minute",
     "ends_offline": "the readings in `ends_offline` have no value while their device is offline",
-    "time": (
-        'time = "" gives all rows the time of receipt, because switchings have no time and the others a local one; '
-        "to use the devices' clocks, replace it with their `timezone`"
-    ),
 }
 """Explains each key that the samples do not call for."""
 _STATESTREAM_NOTE = (
@@ -105,8 +101,6 @@ def _choose_keys(system: System, topics: SortedTopics) -> Keys:
         keys["ignore_topics"] = [*recommendation.ignore_topics, *ignored]
         if recommendation.ends_offline:
             keys["ends_offline"] = [*recommendation.ends_offline]
-        if recommendation.uses_receipt_time:
-            keys["time"] = ""
     return keys
 
 

@@ -41,8 +41,8 @@ def format_key(key: str, value: object) -> str:
 
 
 def is_written(key: str, keys: Keys) -> bool:
-    """Return False for an empty key, except for `time = ""`, which switches a preset's time off."""
-    return bool(keys[key]) or (key == "time" and "preset" in keys)
+    """Return False for an empty key, except for `time = ""`, which switches the messages' times off."""
+    return bool(keys[key]) or key == "time"
 
 
 def format_table(name: str, keys: Keys) -> str:

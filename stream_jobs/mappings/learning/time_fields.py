@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from edgewater.text.date_formats import parse_unambiguous_datetime
-from stream_jobs.mappings.decoding.payload_times import parse_formatted_time_us, parse_time_us
+from stream_jobs.mappings.decoding.time_formats import CLOCK_PATTERN, list_time_formats
 
 from .field_kinds import is_origin_time, last_key, split_words
 from .samples import Finding, Keys, LeafPath
@@ -19,7 +19,6 @@ __all__ = [
     "is_other_moment",
     "is_time",
     "is_time_name",
-    "list_time_formats",
     "suggests_time",
 ]
 
@@ -34,14 +33,8 @@ _OTHER_MOMENT = re.compile(
     r"boot|start(ed|up)|expir|sunrise|sunset|install|next|calib|sync|since|reset|^max|^min|peak|build|activat|until|due"
     r"|billing|previous|^up$|^run|commission|manufact|^last(?!seen|update|report|time|ts$|read|meas|sample|data)"
 )
-_CLOCK = r"\d{1,2}:\d\d(?P<seconds>:\d\d(?P<fraction>[.,]\d{1,6})?)?(?P<half> ?[AP]M)?"
-_DATE_AND_CLOCK = re.compile(
-    r"(?P<weekday>[A-Z][a-z]{2},? )?(?P<date>\d{1,4}(?P<mark>[./ -])(?:\d{1,2}|[A-Za-z]{3})(?P=mark)\d{1,4})"
-    rf"(?:(?P<gap>[ T_,-]{{1,3}}){_CLOCK}(?P<zone> ?(?:Z|[+-]\d\d:?\d\d|UTC|GMT))?)?"
-)
 _LOOKS_LIKE_TIME = re.compile(r".{0,12}\b\d{1,4}[./-]\d{1,2}[./-]\d{1,4}.{1,3}\d\d[:.-]\d\d.*|/Date\(\d+.*")
 _ZONE = re.compile(r"(?:Z|UTC|GMT|:\d\d(?:[.,]\d+)? ?[+-]\d\d(?::?\d\d)?|T\d{6}[+-]\d+)\Z")
-_WORDY_FORMATS = ("%a %b %d %H:%M:%S %Y", "%b %d %Y %H:%M:%S", "%b %d, %Y %H:%M:%S", "%A, %B %d %Y %H:%M:%S")
 _SHORT_PARTS = {"mon": "month", "min": "minute", "minutes": "minute", "sec": "second", "seconds": "second"}
 _DATE_PARTS = ("year", "month", "day", "hour", "minute", "second")
 
@@ -88,52 +81,6 @@ def is_other_moment(path: LeafPath) -> bool:
     """Return True for a name such as `boot_time` or `sunrise`, whose time is not that of the measurement."""
     words = [split_words(str(step)) for step in path[-2:]]
     return any(_OTHER_MOMENT.search("".join(name)) or {"max", "min"} & {*name} for name in words)
-
-
-def list_time_formats(value: Any) -> list[str]:
-    """Return each `time_format` that reads the value. The empty one stands for a time that needs none."""
-    text = str(value).strip()
-    if re.fullmatch(r"20\d{12}", text):
-        formats = ["%Y%m%d%H%M%S"]
-    elif parse_time_us(value, "UTC") is not None:
-        return [""]
-    elif match := _DATE_AND_CLOCK.fullmatch(text):
-        weekday = "%a" + match["weekday"][3:] if match["weekday"] else ""
-        formats = [weekday + date + _format_clock(match) for date in _list_date_formats(match["date"], match["mark"])]
-    elif re.match(r"[A-Z][a-z]{2}.* \d\d:\d\d", text):
-        formats = [*_WORDY_FORMATS]
-    else:
-        return []
-
-    return [candidate for candidate in formats if parse_formatted_time_us(value, candidate, "UTC") is not None]
-
-
-def _list_date_formats(date: str, mark: str) -> list[str]:
-    first, middle, last = date.split(mark)
-    month = "%m" if middle.isdecimal() else "%b"
-    year = "%Y" if len(last) == 4 else "%y"
-    if len(first) == 4:
-        return [mark.join(("%Y", month, "%d"))]
-
-    orders = [("%d", month, year)]
-    if month == "%m" and mark != ".":
-        orders.append(("%m", "%d", year))
-        if year == "%y":
-            orders.append(("%y", "%m", "%d"))
-    return [mark.join(order) for order in orders]
-
-
-def _format_clock(match: re.Match[str]) -> str:
-    if not match["gap"]:
-        return ""
-    clock = "%I:%M" if match["half"] else "%H:%M"
-    if match["seconds"]:
-        clock += ":%S"
-    if match["fraction"]:
-        clock += f"{match['fraction'][0]}%f"
-    if match["half"]:
-        clock += f"{match['half'][:-2]}%p"
-    return match["gap"] + clock + re.sub(r"Z|[+-].*", "%z", match["zone"] or "")
 
 
 def is_time(path: LeafPath, value: Any) -> bool:
@@ -210,7 +157,7 @@ def _add_clock(field: str, dates: list[Any], fields: Map[str, tuple[LeafPath, Se
     """Join a date with the field that has its time of day, if there is one."""
     if isinstance(dates[0], str) and ":" not in dates[0] and not dates[0].isdecimal():
         for other, (path, clocks) in fields.items():
-            is_clock = all(re.fullmatch(_CLOCK, str(clock)) for clock in clocks) and not is_other_moment(path)
+            is_clock = all(re.fullmatch(CLOCK_PATTERN, str(clock)) for clock in clocks) and not is_other_moment(path)
             if is_clock and len(clocks) == len(dates):
                 joined = [f"{date} {clock}" for date, clock in zip(dates, clocks, strict=True)]
                 return f"{{field:{field}}} {{field:{other}}}", joined

@@ -32,7 +32,13 @@ def test_real_mapping_gives_the_expected_readings(name: str, tmp_path: Path) -> 
         settings = tmp_path / settings.name
         settings.write_text(text, "utf-8")
 
-    decoder = MessageDecoder(load_mappings(settings)[0], 65536)
+    mapping = load_mappings(settings)[0]
+    if any(rule.ignores_bare_times for rule in mapping.rules):
+        # The expected times are the senders' own in UTC, which this preset uses only with a `timezone`.
+        text = settings.read_text("utf-8").replace("[[mappings]]", '[[mappings]]\ntimezone = "UTC"')
+        mapping = parse_mappings(settings, text)[0]
+
+    decoder = MessageDecoder(mapping, 65536)
     found, devices = [], set()
     for line in (SHARED_INPUTS / "files" / f"{name}.txt").read_text("utf-8").splitlines():
         topic, _, payload = line.partition(" ")
@@ -88,12 +94,14 @@ def test_learned_config_decodes_many_systems_without_overlap() -> None:
     decoders = [
         MessageDecoder(mapping, 65536) for mapping in parse_mappings(Path("m.toml"), propose_mappings(samples).text)
     ]
-    (tasmota,) = parse_mappings(Path("m.toml"), '[[mappings]]\nname = "t"\npreset = "tasmota"\ntopic = "#"')
+    (tasmota,) = parse_mappings(
+        Path("m.toml"), '[[mappings]]\nname = "t"\npreset = "tasmota"\ntopic = "#"\ntimezone = "UTC"'
+    )
 
     problems = {}
     for number, (message, sample) in enumerate(zip(messages, samples, strict=True)):
         if sample.topic.startswith(("tele/", "stat/")):
-            # The bare preset reads the device's time and RESULT. The learned mapping must use neither.
+            # With a zone, the preset reads the device's time and RESULT. The learned mapping must use neither.
             assert not wrong(message, list_rows(MessageDecoder(tasmota, 65536).decode(*sample, RECEIVED_US)))
             message["time"] = dt.datetime.fromtimestamp(RECEIVED_US / 1e6, dt.UTC).isoformat()
             if sample.topic.endswith("/RESULT"):

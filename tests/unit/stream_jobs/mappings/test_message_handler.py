@@ -12,9 +12,9 @@ from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 
 @pytest.mark.parametrize(
     ("keys", "time", "alerts"),
-    [('time = "t"', "27/12/2026 18:00", 1), ('time = "t"', "2026-12-27T18:00Z", 0), ("", "27/12/2026 18:00", 0)],
+    [('time = "t"', "1970-01-01T00:05Z", 1), ('time = "t"', "2026-12-27T18:00Z", 0), ("", "1970-01-01T00:05Z", 0)],
 )
-def test_unreadable_time_is_reported_once_if_the_mapping_names_its_field(keys, time, alerts):
+def test_unset_clock_is_reported_once_if_the_mapping_names_its_field(keys, time, alerts):
     clock = ManualClock()
     texts = []
     mapping = make_decoder(f'topic = "#"\ndevice = "{{0}}"\n{keys}').mapping
@@ -22,7 +22,7 @@ def test_unreadable_time_is_reported_once_if_the_mapping_names_its_field(keys, t
     for _ in range(3):
         handler.handle("soil", f'{{"t": "{time}", "moisture": 21}}'.encode(), RECEIVED_US)
         handler.report_activity()
-    assert ["`time_format`" in text for text in texts] == [True] * alerts
+    assert ["got the time of receipt" in text for text in texts] == [True] * alerts
 
 
 def make_handler(keys, encoder, alerts):

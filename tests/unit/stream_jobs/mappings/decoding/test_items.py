@@ -52,7 +52,8 @@ def test_only_listed_units_are_dropped() -> None:
 @pytest.mark.parametrize(("clock", "expected"), [("09:00", AT), ("soon", 0), (None, 0)])
 def test_time_is_joined_from_fields_and_read_in_its_format(clock: str | None, expected: int) -> None:
     keys = 'device = "{1}"\ntime = "{field:d} {field:t}"\ntime_format = "%d.%m.%Y %H:%M"\ntimezone = "Europe/Vienna"'
-    assert decode(keys, {"d": "14.03.2026", "t": clock, "x": 1}) == [("a", expected, "x", 1)]
+    unreadable = [("a", 0, "time", "14.03.2026 soon")] if clock == "soon" else []
+    assert decode(keys, {"d": "14.03.2026", "t": clock, "x": 1}) == [("a", expected, "x", 1), *unreadable]
 
 
 @pytest.mark.parametrize("time_format", ["%H:%M", "%Q", "%Y%Y"])

@@ -43,7 +43,7 @@ def test_guide_gives_the_recommended_keys_without_warnings():
         recommended = RECOMMENDATIONS[mapping.preset]
         assert (mapping.topics, mapping.ends_offline) == (recommended.topics, recommended.ends_offline)
         assert tuple(table.get("ignore_topics", ())) == recommended.ignore_topics
-        assert (table.get("time") == "") == recommended.uses_receipt_time
+        assert "time" not in table
         assert mapping.warnings == ()
 
 

@@ -19,9 +19,9 @@ def learn(topic: str, *payloads: object, is_live: bool = True) -> MappingProposa
 @pytest.mark.parametrize(
     ("topic", "payload", "offset", "remedy", "alternative"),
     [
-        ("r/n1", {"ts": LOCAL_TIME, "t": 1}, "1 h 0 min ahead", "set timezone = ", "remove time"),
-        ("r/n1", {"ts": "2026-03-14 03:00:01", "t": 1}, "5 h 0 min behind", "set timezone = ", "remove time"),
-        ("r/n1", {"ts": NOW_S + 900, "t": 1}, "15 min ahead", "set the clock", "remove time"),
+        ("r/n1", {"ts": LOCAL_TIME, "t": 1}, "1 h 0 min ahead", "set timezone = ", 'time = ""'),
+        ("r/n1", {"ts": "2026-03-14 03:00:01", "t": 1}, "5 h 0 min behind", "set timezone = ", 'time = ""'),
+        ("r/n1", {"ts": NOW_S + 900, "t": 1}, "15 min ahead", "set the clock", 'time = ""'),
         ("zigbee2mqtt/n1", {"last_seen": f"{LOCAL_TIME}Z", "t": 1}, "1 h 0 min ahead", "set the clock", 'time = ""'),
     ],
 )
@@ -49,10 +49,10 @@ def test_correct_clock_does_not_hide_a_wrong_one_on_the_same_topic() -> None:
     assert "the times of r-n2 (10 min behind) differ" in question
 
 
-@pytest.mark.parametrize(("time", "expected"), [("2026-03-14 08:00:00", None), ("2026-03-14 09:00:00", "")])
-def test_rtl_433_keeps_its_time_unless_that_is_wrong(time: str, expected: str | None) -> None:
+@pytest.mark.parametrize("time", ["2026-03-14 08:00:00", "2026-03-14 09:00:00"])
+def test_rtl_433_needs_no_key_and_no_answer_for_a_time_in_any_zone(time: str) -> None:
     proposal = learn("rtl_433/pi/events", {"time": time, "model": "Nexus-TH", "id": 3, "humidity": 40})
 
     (table,) = tomllib.loads(proposal.text)["mappings"]
-    assert table.get("time") == expected
-    assert 'timezone = "' in proposal.text
+    assert table.keys().isdisjoint(("time", "timezone"))
+    assert not proposal.doubts

@@ -68,7 +68,7 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
         ),
         (['r/n1 {"wann":1773475200,"t":1}'], "wann is 1773475200; is that their time?", ['time = "wann"']),
         (['r/n1 {"ts":"03/04/2026 08:00","t":1}'], "several orders", ['time_format = "%m/%d/%Y %H:%M"']),
-        (['r/n1 {"ts":"2001-01-01T00:03:00Z","t":1}'], "the time 2001-01-01", ["remove time"]),
+        (['r/n1 {"ts":"2001-01-01T00:03:00Z","t":1}'], "the time 2001-01-01", ['time = ""']),
         (['r/n1 {"id":"k3j","t":1}', 'r/n1 {"id":"x9f","t":2}'], "different in every message", ['device = "{1}"']),
         (
             [f'rtl_433/pi/events {{"model":"N","id":3,"channel":{number},"t":1}}' for number in (1, 2)],
@@ -82,7 +82,7 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
         (['r/n1 {"tags":[{"id":"a","v":0,"q":false}]}'], "marks a value as bad", []),
         (["r/n1/power 5 W", "r/n1/power 5 kW"], "stored as text, such as '5 W'", []),
         (['r/n1 {"all":"1773475200.5:0.25:3"}'], "split the text in SQL", []),
-        (['r/n1 {"p":5,"water":{"ts":1773475200,"l":2}}'], "water.ts also dates p", ["remove time"]),
+        (['r/n1 {"p":5,"water":{"ts":1773475200,"l":2}}'], "water.ts also dates p", ['time = ""']),
         (
             ['r/n1 {"ts":"2026-03-14T08:00:00","readTs":"2026-03-14T07:41:00","t":1}'],
             "but readTs is",
@@ -113,7 +113,7 @@ def test_clear_samples_are_mapped_without_a_doubt(lines: list[str], preview: str
                 "ip": ['r/n1 {"ip":"10.0.0.1","t":1}', 'r/n1 {"ip":"10.0.0.2","t":2}'],
             }.items()
         ),
-        (['r/n1 {"time":1234567890,"t":1}'], "count from another start", ["remove time"]),
+        (['r/n1 {"time":1234567890,"t":1}'], "count from another start", ['time = ""']),
         (['r/n1 {"ts":"2026-03-14 08:00","tz":"Asia/Tokyo","t":1}'], "but tz is", ['timezone = "Asia/Tokyo"']),
         (['r/n1 {"ts":"2026-03-14 08:00","tz":"+09:00","t":1}'], "but tz is", ['time = "{field:ts}{field:tz}"']),
         (['r/n1 {"localtime":1773475200,"t":1}'], "suggests local time", []),
@@ -167,10 +167,10 @@ def test_values_that_a_preset_drops_are_listed() -> None:
 
 def test_checks_find_the_mistakes_of_a_mapping_that_was_not_learned() -> None:
     table = '[[mappings]]\nname = "m"\ntopic = "#"\ndevice = "x"\nitems = "rows"'
-    payload = b'{"ts":1773475200,"battery":9,"rows":[{"room":"a","t":1},{"room":"b","t":2}]}'
+    payload = b'{"stamp":1773475200,"battery":9,"rows":[{"room":"a","t":1},{"room":"b","t":2}]}'
     samples = [parse_sample(SampledMessage("t", payload), "json")]
     (findings,) = check_mappings(parse_mappings(Path("m"), table), samples, NOW_US)
-    starts = ["rows.*.room is 'a' and 'b'", "the rows get the time of receipt", "ts (a time", "battery (not read"]
+    starts = ["rows.*.room is 'a' and 'b'", "the rows get the time of receipt", "stamp (a time", "battery (not read"]
     assert [finding.text[: len(start)] for finding, start in zip(findings, starts, strict=True)] == starts
 
 
