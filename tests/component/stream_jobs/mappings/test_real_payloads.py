@@ -19,6 +19,7 @@ from tests.support.required import SHARED_INPUTS, requires
 HAS_INPUTS = SHARED_INPUTS is not None and SHARED_INPUTS.is_dir()
 EXPECTED = json.loads((SHARED_INPUTS / "expected.json").read_text("utf-8")) if HAS_INPUTS else {}
 RECEIVED_US = 1_790_000_000_000_000
+BARE_TIME = re.compile(r'"[Tt]ime" ?: ?"[-\d]+[T ][:.\d]+"')
 
 
 @pytest.mark.parametrize("name", sorted(name for name in EXPECTED if name.startswith("map-")) or [""])
@@ -101,11 +102,12 @@ def test_learned_config_decodes_many_systems_without_overlap() -> None:
     problems = {}
     for number, (message, sample) in enumerate(zip(messages, samples, strict=True)):
         if sample.topic.startswith(("tele/", "stat/")):
-            # With a zone, the preset reads the device's time and RESULT. The learned mapping must use neither.
+            # With a zone, the preset reads the device's time and RESULT. The learned mapping must skip RESULT.
             assert not wrong(message, list_rows(MessageDecoder(tasmota, 65536).decode(*sample, RECEIVED_US)))
-            message["time"] = dt.datetime.fromtimestamp(RECEIVED_US / 1e6, dt.UTC).isoformat()
             if sample.topic.endswith("/RESULT"):
                 message["want"] = []
+        if sample.topic.startswith(("tele/", "stat/", "rtl_433/")) and BARE_TIME.search(message["payload"]):
+            message["time"] = dt.datetime.fromtimestamp(RECEIVED_US / 1e6, dt.UTC).isoformat()
 
         decoded = [items for decoder in decoders if (items := decoder.decode(*sample, RECEIVED_US))]
         assert len(decoded) <= 1, sample.topic
