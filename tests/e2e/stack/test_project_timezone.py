@@ -2,13 +2,17 @@
 
 from datetime import UTC, date, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import lake
+from edgewater.cli.main import main
 from edgewater.settings.display import load_timezone
 from edgewater.testing import JobKit
 from lake.commits import open_commits
+from lake.project_zone import record_timezone
+from stream_jobs.cli import worker
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.running_stack import RunningStack
@@ -57,6 +61,35 @@ def test_up_records_the_zone_and_its_removal_and_a_backup_has_it(tmp_path):
 
     (copy,) = Path("backups").glob("*/lake")
     assert lake.open(copy).timezone == "America/Chicago"
+
+
+@pytest.mark.parametrize(
+    ("settings", "options", "zone"),
+    [
+        (None, ["--lake", "edgewater-data/lake"], "Europe/Vienna"),
+        ("[project]", ["--lake", "edgewater-data/lake"], "UTC"),
+        ("[worker]", ["--lake", "edgewater-data/lake", "--config", "edgewater.toml"], None),
+        (None, ["--lake", "another"], None),
+    ],
+)
+def test_worker_without_up_records_a_zone_only_with_the_projects_file(monkeypatch, settings, options, zone):
+    # A worker that returns ends its process, so this one is interrupted.
+    run_worker = Mock(side_effect=KeyboardInterrupt)
+    monkeypatch.setattr(worker, "run_worker", run_worker)
+    if settings:
+        SETTINGS.write_text(settings)
+    main(["worker", "run", *options])
+    given = run_worker.call_args.kwargs
+    assert (given["timezone"] if given["may_record_zone"] else None) == zone
+
+
+def test_job_without_the_projects_file_creates_its_views_in_the_recorded_zone():
+    SETTINGS.unlink()
+    with open_commits("edgewater-data/lake", create=True) as commits:
+        record_timezone(commits, "Asia/Kolkata")
+    run_command("jobs", "run", "days.sql")
+    catalog = open_commits("edgewater-data/lake").snapshot().catalog
+    assert [entry.timezone for entry in catalog if entry.name == "days"] == ["Asia/Kolkata"]
 
 
 def test_kit_finds_the_project_beside_the_job(tmp_path, monkeypatch):

@@ -218,6 +218,19 @@ class TestGuard:
         transact(lake, lambda change: change.delete("sums", "total = ?", [6]), 10)
         assert query(lake, "SELECT total FROM sums") == [(50.0,)]
 
+    @pytest.mark.parametrize("zone", ["America/Chicago", "Asia/Kolkata"])
+    def test_same_days_are_frozen_for_a_transaction_in_any_zone(self, lake: Commits, zone: str) -> None:
+        register_job(lake, build_job("other", days="SELECT ts::DATE AS day, count(*) AS n FROM readings GROUP BY ALL"))
+        lake.write({"readings": readings(10, seq=2, step_us=DAY_S * 10**6)})
+        refresh(lake, START_US + 9 * DAY_S * 10**6, {"readings": 6 * DAY_S})
+
+        horizon_us = lake.snapshot().progress.read_progress("days").horizon
+        first_open = "day = make_timestamp(?)::DATE + (? % 86400000000 > 0)::INT"
+        with pytest.raises(RejectError, match="those with day before"):
+            transact(lake, lambda change: change.delete("days", first_open, [horizon_us] * 2), 10, zone)
+        frozen = transact(lake, lambda change: change.delete("days", "day < make_timestamp(?)", [horizon_us]), 10, zone)
+        assert frozen.removed["days"] > 0
+
     def test_final_rows_and_rows_of_batch_steps_can_be_deleted(self, lake: Commits) -> None:
         register_job(lake, add_step(build_job("other", "final", bills=HOURLY), "copies"))
         lake.write({"bills": PRICES})
