@@ -73,6 +73,7 @@ OTHER_SLF001_EXEMPTIONS = {
     "edgewater/cli/parser.py",  # argparse
     "edgewater/import_guard.py",  # sys._getframe
     "edgewater/protocol/dedup.py",  # another instance of its own class
+    "lake/handle.py",  # the internal handle behind its own class
     "lake/snapshot.py",  # the internal snapshot behind its own class
     "lake/snapshots/internal_snapshot.py",  # a copy of the same object
 }
