@@ -33,7 +33,6 @@ from edgewater.system.clock import Clock
 from edgewater.system.time_zones import check_timezone
 from lake.commits import open_commits
 from lake.handle import Lake
-from lake.project_zone import find_timezone
 from lake.stores.location import is_console_url
 
 __all__ = ["Lake", "open"]
@@ -86,5 +85,4 @@ def open(  # noqa: A001 - read as `lake.open`, as in the standard library
         return RemoteLake(parse_address(path, user, password, ca, os.environ), timezone)
     if user or password or ca:
         raise StopError("a user, a password and a CA are only for a console; give its address, which begins https://")
-    commits = open_commits(path, create, clock=clock)
-    return Lake(commits, find_timezone(commits, find_settings_file(None, os.fspath(path)), timezone))
+    return Lake(open_commits(path, create, clock=clock), timezone, find_settings_file(None, os.fspath(path)))

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import cached_property
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 import pyarrow as pa
 
 from lake.commits import Commits
+from lake.project_zone import find_timezone
 from lake.query.result import Result
 from lake.snapshot import Snapshot, Table
 from lake.tables.row_conversion import Rows, convert_rows
@@ -18,7 +21,7 @@ from lake.transaction_log.coordinator import AbortedError
 if TYPE_CHECKING:
     from lake.user_transactions.transaction import Transaction
 
-__all__ = ["Lake", "unwrap_lake"]
+__all__ = ["Lake"]
 
 _CONFLICT_TIMEOUT_S = 30.0
 
@@ -29,12 +32,17 @@ class Lake:
     Threads may share one instance, and several processes on one machine may open the same lake at once.
     """
 
-    def __init__(self, commits: Commits, timezone: str = "UTC") -> None:
-        self.timezone = timezone
-        """The time zone of queries and transactions."""
+    def __init__(self, commits: Commits, timezone: str | None = "UTC", settings_file: Path | None = None) -> None:
         self.lake_id = commits.lake_id
         self.location = commits.location
         self._commits = commits
+        self._given_zone = timezone
+        self._settings_file = settings_file and settings_file.absolute()
+
+    @cached_property
+    def timezone(self) -> str:
+        """The time zone of queries and transactions. It stays the same once it has been used."""
+        return find_timezone(self._commits, self._settings_file, self._given_zone)
 
     def __enter__(self) -> Self:
         return self
@@ -179,8 +187,3 @@ class Lake:
         while (step := maintenance.step()) is not None:
             descriptions.append(step)
         return descriptions
-
-
-def unwrap_lake(lake: Lake) -> Commits:
-    """Return the internal handle of a local lake."""
-    return lake._commits  # noqa: SLF001 - users have no access to it

@@ -114,7 +114,7 @@ class ConsoleApp:
         self._pages = ConsolePages()
         self._devices = DeviceListCache(watch.directory)
         self._imports = ImportManager(watch.directory)
-        self._arrow_api = ArrowApi(self._get_lake)
+        self._arrow_api = ArrowApi(self._get_commits)
         self._lake: Lake | None = None
         self._commits: Commits | None = None
         self._lock = threading.Lock()

@@ -40,16 +40,14 @@ def add_sign_in_options(parser: argparse.ArgumentParser) -> None:
 def take_selected_snapshot(arguments: argparse.Namespace) -> Snapshot:
     """Return the snapshot that `--dir` and `--at` select, in the zone of `--timezone` or else the project's."""
     from lake.handle import Lake
-    from lake.project_zone import find_timezone
     from lake.stores.location import is_console_url
 
     if is_console_url(arguments.dir or ""):
         return _take_remote_snapshot(arguments)
     if arguments.user or arguments.ca:
         raise StopError("--user and --ca are only for a console; give its address with --dir https://HOST:PORT")
-    commits = open_selected_commits(arguments)
-    timezone = find_timezone(commits, find_settings_file(None, arguments.dir), arguments.timezone)
-    return Lake(commits, timezone).snapshot(arguments.at)
+    lake = Lake(open_selected_commits(arguments), arguments.timezone, find_settings_file(None, arguments.dir))
+    return lake.snapshot(arguments.at)
 
 
 def _take_remote_snapshot(arguments: argparse.Namespace) -> Snapshot:

@@ -22,7 +22,7 @@ from edgewater_server.console.asgi_types import Message, Receive, Send
 from .kept_snapshots import KeptSnapshots
 
 if TYPE_CHECKING:
-    from lake import Lake
+    from lake.commits import Commits
 
 __all__ = ["ArrowApi"]
 
@@ -35,10 +35,10 @@ BODY_BYTES_MAX = 1_000_000
 
 
 class ArrowApi:
-    """An ASGI app that serves the lake which `get_lake` returns."""
+    """An ASGI app that serves the lake which `get_commits` returns."""
 
-    def __init__(self, get_lake: Callable[[], Lake]) -> None:
-        self._get_lake = get_lake
+    def __init__(self, get_commits: Callable[[], Commits]) -> None:
+        self._get_commits = get_commits
         self._snapshots = KeptSnapshots()
         self._slots = asyncio.Semaphore(CONCURRENT_COMMANDS_MAX)
 
@@ -85,14 +85,14 @@ class ArrowApi:
             response.end()
 
     def _run(self, body: bytes, user: str, response: _Response) -> None:
-        lake = self._get_lake()  # This comes before the imports, because it sets up how pyarrow is loaded.
+        commits = self._get_commits()  # This comes before the imports, because it sets up how pyarrow is loaded.
         from lake.query.remote_messages import MEDIA_TYPE, decode_request
 
         from .arrow_commands import choose_limits, encode_stream, run_command
 
         command = decode_request(body)
         limits = choose_limits(command, response.is_abandoned)
-        with run_command(command, lake, self._snapshots, user, limits) as result:
+        with run_command(command, commits, self._snapshots, user, limits) as result:
             deadline_s = time.monotonic() + (limits.timeout_s or 0)
             response.put_start(200, MEDIA_TYPE)
             for chunk in encode_stream(result):

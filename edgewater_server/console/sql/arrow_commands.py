@@ -17,7 +17,8 @@ import pyarrow as pa
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
 from edgewater_server import network_sql
-from lake.handle import Lake, unwrap_lake
+from lake.commits import Commits
+from lake.handle import Lake
 from lake.planner.expiry_notes import add_note, explain_expired
 from lake.planner.scans import describe_table, explain_expired_scan
 from lake.project_zone import find_timezone
@@ -43,11 +44,13 @@ _SNAPSHOT_SCHEMA = pa.schema(
 
 
 def run_command(
-    command: messages.Command, lake: Lake, snapshots: KeptSnapshots, user: str, limits: QueryLimits
+    command: messages.Command, commits: Commits, snapshots: KeptSnapshots, user: str, limits: QueryLimits
 ) -> AbstractContextManager[BatchStream]:
     """Return a context in which the command's result can be read."""
     if isinstance(command, messages.Open):
-        return _provide(pa.table({"lake_id": [lake.lake_id], "timezone": [find_timezone(unwrap_lake(lake))]}))
+        return _provide(pa.table({"lake_id": [commits.lake_id], "timezone": [find_timezone(commits)]}))
+
+    lake = Lake(commits)
     if isinstance(command, messages.TakeSnapshot):
         snapshots.release(command.release)
         snapshot = unwrap_snapshot(lake.snapshot(command.at))

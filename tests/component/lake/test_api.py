@@ -56,7 +56,7 @@ def test_public_names_are_sorted_and_complete() -> None:
     with pytest.raises(AttributeError):
         lake.nothing  # noqa: B018
     assert [name for name in dir(lake.Lake) if not name.startswith("_")] == [
-        "check", "close", "commit", "maintain", "query", "snapshot", "table", "transact", "transaction",
+        "check", "close", "commit", "maintain", "query", "snapshot", "table", "timezone", "transact", "transaction",
     ]  # fmt: skip
 
 
