@@ -35,13 +35,13 @@ class Site:
         self.start_id = bytes(8)
         self.service = None
 
-    def start(self, name="sensors"):
+    def start(self, name="sensors", mappings=()):
         if self.service is not None:
             self.service._log_writer.close()
         settings = MappingSettings(
             mqtt=URL, embedded_mqtt=URL, partitions=2, batch_rows_max=3, run_dir=str(self.run_dir)
         )
-        mappings = parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "{name}"\npreset = "number"')
+        mappings = mappings or parse_mappings(Path("m.toml"), f'[[mappings]]\nname = "{name}"\npreset = "number"')
         writer = functools.partial(
             MappingLogWriter, connect=self.log.connect, connect_producer=self.log.connect_producer, submit=at_once
         )
@@ -79,12 +79,15 @@ class Site:
             self.log.answer()
         return self.list_stored()
 
-    def list_stored(self):
-        values = []
+    def list_rows(self):
+        rows = []
         for header, body in self.log.list_accepted():
             if header.rows:
-                values += [row["value"] for row in decode_rows(batch_body(header, body), header.rows)]
-        return sorted(values)
+                rows += decode_rows(batch_body(header, body), header.rows)
+        return rows
+
+    def list_stored(self):
+        return sorted(row["value"] for row in self.list_rows())
 
     def take_acknowledged(self):
         return list(self.session.acknowledgements.take_ready())

@@ -228,3 +228,12 @@ def test_points_need_a_topic_only_if_their_names_depend_on_which_filter_of_a_lis
         run(harness, point, mapping.replace("{field:tags.host}", "{1}"))
 
     assert run(harness, point, mapping).devices == {"pi"}
+
+
+@pytest.mark.parametrize(
+    ("preset", "topic", "key"), [("tasmota", "tele/plug/SENSOR", "Time"), ("rtl_433", "rtl_433/pi/events", "time")]
+)
+def test_recording_keeps_the_bare_times_that_a_live_preset_replaces(harness, preset, topic, key):
+    recording = f'{topic} {{"{key}": "2026-01-01T00:00:07", "model": "plug", "power": 3}}\n'
+    run(harness, recording, f'preset = "{preset}"\n[project]\ntimezone = "America/Chicago"\n')
+    assert ("plug", "power", 7, 3) in list_rows(harness)

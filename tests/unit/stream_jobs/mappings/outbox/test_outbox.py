@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import errno
+import json
 import random
 from contextlib import closing, suppress
+from datetime import datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
+from edgewater.status.status_file import read_status
 from edgewater_server.mqtt_broker.journal import Journal, get_message_id
 from edgewater_server.mqtt_broker.wire.incoming import Message
+from stream_jobs.mappings.definition.config import load_mappings
 from stream_jobs.mappings.erasure_notes import noting_erasure
 from stream_jobs.mappings.outbox import files
 from stream_jobs.mappings.outbox.marks import SPARE_MARKS
@@ -247,3 +252,31 @@ def test_outbox_of_a_later_release_is_refused(site, monkeypatch):
 
     with pytest.raises(StopError, match="later release"):
         files.OutboxFiles(site.folder).load()
+
+
+def test_journal_that_is_delivered_late_is_dated_by_its_stored_receipts_and_stored_once(site, tmp_path):
+    settings = tmp_path / "edgewater.toml"
+    settings.write_text(
+        '[project]\ntimezone = "Asia/Kolkata"\n'
+        '[[mappings]]\nname = "m"\ntopic = "sensors/#"\ndevice = "{1}"\ntime = "at"'
+    )
+    mappings = load_mappings(settings)
+    site.start(mappings=mappings)
+
+    expected = []
+    for number in (1, 2):
+        at_s = site.clock.time_us() // 10**6 - 5
+        local_time = datetime.fromtimestamp(at_s, ZoneInfo("Asia/Kolkata"))
+        site.publish(payload=json.dumps({"at": f"{local_time:%Y-%m-%d %H:%M:%S}", "count": number}).encode())
+        expected.append((at_s * 10**6, number))
+        if number == 1:
+            site.settle()
+
+    site.clock.advance(3600)
+    site.start(mappings=mappings)
+    site.settle()
+    assert [(row["ts"], row["value"]) for row in site.list_rows()] == expected
+
+    site.service._write_status("running")
+    (entry,) = read_status(site.run_dir, "mapping")["mappings"]
+    assert 'timezone = "Asia/Kolkata"' in entry["time_problems"]["local-time"]
