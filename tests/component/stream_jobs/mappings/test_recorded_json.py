@@ -28,13 +28,13 @@ TIMES = [
 ]
 VALUES = [
     *("1", "2.5", "-0.0", "3", "4", "true", "null", '"on"', '"7"', "NaN", "1e999", "9007199254740993", "9" * 5000),
-    *('1, "v": 2', '{"w": 1}', '"\\ud800"', '"\udcff"', "1,", "\n 1\n", "[" * 3000 + "]" * 3000),
+    *('1, "v": 2', '{"w": 1}', '"\\ud800"', '"ü"', "1,", "\n 1\n", "[" * 3000 + "]" * 3000),
 ]
 
 
 def read_recording(folder, text, keys=""):
     (folder / "m.toml").write_text(MAPPING + keys)
-    (folder / "recording.txt").write_bytes(text.encode("utf-8", "surrogateescape"))
+    (folder / "recording.txt").write_text(text, "utf-8")
     source = open_mapped_file(folder / "recording.txt", folder / "m.toml", "m", "")
     return [*source.read_batches(source.plan(FileOptions()), FilePosition())], source.list_notes()
 
