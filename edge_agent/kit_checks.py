@@ -11,15 +11,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from types import CodeType, ModuleType
 
+from .functions.user_errors import CLEANUP_S, TimeoutExit
+
 __all__ = ["RealTimeLimit", "SharedVariableCheck", "list_helper_modules"]
 
 
-class _Interrupted(BaseException):
-    """Raised inside a call that is too slow. A driver would catch TimeoutError, which is an OSError."""
-
-
 def _interrupt(*_: object) -> None:
-    raise _Interrupted
+    raise TimeoutExit
 
 
 class RealTimeLimit:
@@ -37,14 +35,14 @@ class RealTimeLimit:
         self._started_s = time.monotonic()
         if hasattr(signal, "setitimer") and threading.current_thread() is threading.main_thread():
             handler = signal.signal(signal.SIGALRM, _interrupt)
-            timer = signal.setitimer(signal.ITIMER_REAL, self._timeout_s)
+            timer = signal.setitimer(signal.ITIMER_REAL, self._timeout_s, CLEANUP_S)  # The repeat stands for the kill.
             # The test runner may have a timer of its own.
             self._restore.callback(signal.signal, signal.SIGALRM, handler)
             self._restore.callback(signal.setitimer, signal.ITIMER_REAL, *timer)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         self._restore.close()
-        if isinstance(error, _Interrupted) or time.monotonic() - self._started_s > self._timeout_s:
+        if isinstance(error, TimeoutExit) or time.monotonic() - self._started_s > self._timeout_s:
             text = f"it exceeded its timeout of {self._timeout_s:g} s, so its process is restarted"
             traceback = None if error is None else error.__traceback__
             raise TimeoutError(text).with_traceback(traceback) from None

@@ -60,9 +60,10 @@ class _LoadedFunction:
 class FunctionKit:
     """Runs the functions of some files or modules in a test, as one device would run them.
 
-    An exception from a function propagates to the test, with the agent's log message attached as a note. A value that
-    the agent would drop causes a warning. Code that reads the system clock itself sees the real time, and a
-    `timeout` counts real time too: a call that exceeds it raises TimeoutError. `state_dir()` is a temporary folder.
+    An exception from a function propagates to the test, with the agent's log message attached as a note. The rows
+    that the call has yielded until then are kept. A value that the agent would drop causes a warning. Code that reads
+    the system clock itself sees the real time, and a `timeout` counts real time too: a call that exceeds it runs its
+    `finally` blocks and raises TimeoutError. `state_dir()` is a temporary folder.
 
     A file is loaded once for each of its functions, so they share no variables. A module that is already imported
     cannot be loaded again; the kit warns if one function assigns a variable there that another one uses.
@@ -206,11 +207,13 @@ class FunctionKit:
         if not seconds >= 0:
             raise RejectError(f"advance({quote_value(seconds)}): the time must not be negative")
         end_s = self._clock.monotonic_s() + seconds
-        while (due_s := min(map(_get_due_s, self._invokers), default=float("inf"))) <= end_s:
-            self._clock.advance(max(0.0, due_s - self._clock.monotonic_s()))
-            self._run_due()
-        self._clock.advance(max(0.0, end_s - self._clock.monotonic_s()))
-        self._flush()
+        try:
+            while (due_s := min(map(_get_due_s, self._invokers), default=float("inf"))) <= end_s:
+                self._clock.advance(max(0.0, due_s - self._clock.monotonic_s()))
+                self._run_due()
+            self._clock.advance(max(0.0, end_s - self._clock.monotonic_s()))
+        finally:
+            self._flush()
 
     def _run_due(self) -> None:
         now_s = self._clock.monotonic_s()
@@ -280,9 +283,11 @@ class FunctionKit:
             for invoker in self._invokers
             if invoker.declaration.topic and matches(invoker.declaration.topic, message.topic)
         ]
-        for invoker in subscribers:
-            self._invoke(invoker, partial(invoker.call_with_input, message))
-        self._flush()
+        try:
+            for invoker in subscribers:
+                self._invoke(invoker, partial(invoker.call_with_input, message))
+        finally:
+            self._flush()
         return len(subscribers)
 
     def rows(self, stream: str = "readings") -> list[dict[str, Any]]:
@@ -332,14 +337,18 @@ class FunctionKit:
         try:
             with _activate(function.config), self._shared_variables.watch(invoker.name):
                 batches = list(call())
-        except Exception as error:
+        except BaseException as error:
             location = locate_error(error, function.path, function.location)
             error.add_note(f"the agent would say: function {invoker.name}: {format_user_error(error)} ({location})")
+            self._deliver_call(function, list(invoker.keep_yielded_rows()))
             raise
+        self._deliver_call(function, batches)
 
+    def _deliver_call(self, function: _LoadedFunction, batches: list[FunctionBatch]) -> None:
+        invoker = function.invoker
         texts, self._shared_variables.pending = self._shared_variables.pending, []
         for text in (*texts, *invoker.value_warnings.pop_pending()):
-            warnings.warn(f"function {invoker.name}: {text} ({function.location})", stacklevel=2)
+            warnings.warn(f"function {invoker.name}: {text} ({function.location})", stacklevel=3)
 
         for copy in invoker.pop_copies():
             self._call_readers(StreamInput(copy.stream, copy.rows, copy.body), immediate=True)

@@ -1,4 +1,4 @@
-"""Describe an exception of a user's function in one line, and find its place in the user's file."""
+"""The exceptions in a user's function: describe one in a line, find its place, and the one that ends a hung call."""
 
 from __future__ import annotations
 
@@ -8,7 +8,14 @@ from edgewater.errors import EdgewaterError
 
 from .ipc_messages import TEXT_CHARACTERS_MAX
 
-__all__ = ["format_user_error", "locate_error", "locate_function"]
+__all__ = ["CLEANUP_S", "TimeoutExit", "format_user_error", "locate_error", "locate_function"]
+
+CLEANUP_S = 2.0
+"""The time that a call has for its `finally` blocks after its timeout."""
+
+
+class TimeoutExit(SystemExit):
+    """Raised inside a call that has exceeded its timeout. A driver would catch TimeoutError, which is an OSError."""
 
 
 def locate_function(path: str, call: object) -> str:

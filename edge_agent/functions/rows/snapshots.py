@@ -14,9 +14,9 @@ __all__ = ["snapshot_row", "snapshot_rows"]
 _SCALAR_TYPES = frozenset((float, int, str, bool, bytes, type(None)))
 
 
-def snapshot_rows(rows: Iterator[object], rows_max: int) -> list[object]:
-    """Return copies of the rows. One row more than `rows_max` lets the collector reject the call."""
-    return [snapshot_row(row) for row in itertools.islice(rows, rows_max + 1)]
+def snapshot_rows(rows: Iterator[object], rows_max: int) -> Iterator[object]:
+    """Yield copies of the rows. One row more than `rows_max` lets the collector reject the call."""
+    return map(snapshot_row, itertools.islice(rows, rows_max + 1))
 
 
 def snapshot_row(row: Any) -> object:

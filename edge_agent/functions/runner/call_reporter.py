@@ -105,15 +105,18 @@ class CallReporter:
             self._invoker.loop.collect_failures_older_than(0.0)
         self.report_background()
 
-    def account_for_values(self, left_out_before: int) -> None:
+    def account_for_values(self, left_out_before: int, *, has_failed: bool = False) -> None:
+        """Report the values that a call has left out. A trial compares only the values of successful calls."""
         value_warnings = self._invoker.value_warnings
         if self._type_counter is not None and value_warnings.seen_types:
-            self._type_counter.record_call(value_warnings.seen_types)
+            if not has_failed:
+                self._type_counter.record_call(value_warnings.seen_types)
             value_warnings.seen_types.clear()
 
         self._value_problem = value_warnings.lasting_problem[:TEXT_CHARACTERS_MAX]
         if value_warnings.dropped_count > left_out_before:
-            self._calls_with_left_out += 1
+            if not has_failed:
+                self._calls_with_left_out += 1
             values = count_of(value_warnings.dropped_count, "value")
             problem = f"{values} left out; the last: {value_warnings.last_reason}"
             self._value_problem = problem[:TEXT_CHARACTERS_MAX]

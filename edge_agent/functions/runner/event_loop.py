@@ -4,6 +4,10 @@ asyncio reports a task's exception only when the task is garbage collected, whic
 keeps. A done callback also sees exceptions that the function is about to handle. So a task that is kept has failed if
 its exception is still unretrieved after the next call.
 
+A timeout raises TimeoutExit in a task that blocks the loop. A call that waits at an `await` is cancelled instead,
+because only that reaches what it awaits. The other tasks run until the call has ended, since its `finally` blocks may
+need them.
+
 asyncio costs 2 MB, so import this module only for async functions.
 
 Limits: at most _SUSPECTS_MAX tasks with an unretrieved exception are watched at a time.
@@ -12,12 +16,14 @@ Limits: at most _SUSPECTS_MAX tasks with an unretrieved exception are watched at
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
+from edge_agent.functions.user_errors import CLEANUP_S, TimeoutExit
 from edgewater.system.clock import Clock
 
 from .background_failures import BackgroundFailures
@@ -39,6 +45,10 @@ def _is_retrieved(task: asyncio.Task[Any] | None) -> bool:
     return _peek_exception(task) is None
 
 
+def _raise_timeout() -> None:
+    raise TimeoutExit
+
+
 class _Suspect(NamedTuple):
     task: weakref.ref[asyncio.Task[Any]]
     call_number: int
@@ -54,6 +64,7 @@ class FunctionLoop:
         self._runner = asyncio.Runner()
         self._loop = self._runner.get_loop()
         self._call_number = 0
+        self._call_task: asyncio.Task[Any] | None = None
         self._suspects: list[_Suspect] = []
         self._suspects_lock = threading.Lock()
         self._task_exit: SystemExit | None = None
@@ -66,18 +77,61 @@ class FunctionLoop:
         """Run one call of the function, and return its result."""
         self._call_number += 1
         try:
-            return self._runner.run(call)
+            return self._runner.run(self._track_call(call))
+        except TimeoutExit:
+            self._end_tasks()
+            raise
         finally:
+            self._call_task = None
             if self._suspects:
                 self._collect_failures(before_call=self._call_number)
 
+    async def _track_call(self, call: Coroutine[Any, Any, object]) -> object:
+        self._call_task = asyncio.current_task()
+        return await call
+
+    def interrupt(self) -> None:
+        """Raise TimeoutExit from a signal handler. The loop's own code finishes its step, or it might drop a task."""
+        if not self._loop.is_running() or asyncio.current_task(self._loop) is not None:
+            raise TimeoutExit
+        self._loop.call_soon_threadsafe(_raise_timeout)
+
+    def _end_tasks(self) -> None:
+        """Run the `finally` blocks of the call, and then those of the other tasks. Raise the call's exception."""
+        call = self._call_task
+        self._cancel_and_wait([] if call is None else [call])
+        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+        self._cancel_and_wait(asyncio.all_tasks(self._loop))
+        if call is not None and call.done() and not call.cancelled():
+            call.result()
+
+    def _cancel_and_wait(self, tasks: Collection[asyncio.Task[Any]]) -> None:
+        if not tasks:
+            return
+        for task in tasks:
+            task.cancel()
+
+        waiter = self._loop.create_task(asyncio.wait(tasks, timeout=CLEANUP_S))
+        while not waiter.done():
+            with contextlib.suppress(TimeoutExit):  # It stops the loop again for each task that it passes through.
+                self._loop.run_until_complete(waiter)
+
     def run_until_readable(self, descriptor: int, timeout_s: float) -> None:
         """Run the function's tasks until `descriptor` is readable, but for at most `timeout_s`."""
+        try:
+            self._run_tasks(descriptor, timeout_s)
+        except TimeoutExit:
+            self._end_tasks()
+            raise
+
+    def _run_tasks(self, descriptor: int, timeout_s: float) -> None:
         loop = self._loop
         loop.add_reader(descriptor, loop.stop)
         timer = loop.call_later(timeout_s, loop.stop)
         try:
             loop.run_forever()
+        except TimeoutExit:
+            raise
         except SystemExit as error:
             # A task's exit ends only that task, unlike a signal handler's. One more iteration runs its done callback.
             loop.stop()

@@ -100,6 +100,11 @@ class _ForkedProcess:
             signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
             os.killpg(self.pid, signal.SIGKILL)
 
+    def deliver_signal(self, number: int) -> None:
+        if self._pidfd >= 0:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                signal.pidfd_send_signal(self._pidfd, number)
+
     def wait(self) -> int | None:
         try:
             wait_status = self._parent.request(REAP_REQUEST.pack(REAP, self.pid))

@@ -46,6 +46,9 @@ class ChildProcess(Protocol):
     def kill_group(self) -> None:
         """Kill the process and its process group. Do nothing if it has already exited."""
 
+    def deliver_signal(self, number: int) -> None:
+        """Send a signal to the process alone. Do nothing if it has already exited."""
+
     def wait(self) -> int | None:
         """Wait for the process and return its exit status: negative for a signal, or None if it is unknown."""
 
@@ -59,6 +62,10 @@ class SpawnedProcess(subprocess.Popen[bytes]):
     def kill_group(self) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.pid, signal.SIGKILL)
+
+    def deliver_signal(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(self.pid, number)  # `send_signal()` would reap a process that has exited.
 
 
 def build_function_environment() -> dict[str, str]:

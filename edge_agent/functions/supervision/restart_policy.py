@@ -1,6 +1,6 @@
 """Decide when a function that keeps failing gets a new process.
 
-A restart loses variables and can drop a relay, so only functions with `timeout=` or `@continuous` get one.
+A restart loses variables and can drop a relay, so only functions with `timeout=` or `@continuous` get one for that.
 
 The backoff doubles up to BACKOFF_MAX_S. A successful call resets it, and so does HEALTHY_S without a failure. After
 failed calls, it is the time for which the next process may fail. The calls go on meanwhile, so a function that recovers

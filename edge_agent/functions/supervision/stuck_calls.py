@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 from edge_agent.functions.runner.call_reporter import REPORT_INTERVAL_S
-from edge_agent.functions.runner.long_calls import LOCATE_INTERVAL_S
+from edge_agent.functions.runner.long_calls import LOCATE_INTERVAL_S, TIMEOUT_SIGNAL
+from edge_agent.functions.user_errors import CLEANUP_S
 
 from .deployed_sources import HUNG_AFTER_S
 from .process_handle import FunctionProcess
@@ -50,8 +51,8 @@ def check_for_stuck_call(function: FunctionProcess, now_s: float) -> None:
         totals.pause_s = now_s - function.last_call_s
 
     timeout_s = function.declaration.timeout_s
-    if timeout_s:
-        _kill_if_frozen(function, now_s, timeout_s)
+    if call_limit_s := function.declaration.call_limit_s:
+        _kill_if_frozen(function, now_s, call_limit_s)
     elif function.declaration.continuous:
         return  # Without a timeout, it may wait for its next row for as long as it likes.
 
@@ -74,9 +75,12 @@ def check_for_stuck_call(function: FunctionProcess, now_s: float) -> None:
 def _kill_if_frozen(function: FunctionProcess, now_s: float, timeout_s: float) -> None:
     """Enforce the timeout for a process that cannot do so itself, because native code holds the GIL."""
     is_silent = now_s - function.last_message_s >= timeout_s + _FROZEN_AFTER_S
+    if is_silent and function.frozen_since_s == float("inf") and function.process is not None:
+        # The process may only have been suspended along with the agent. It ignores this unless its call is overdue.
+        function.process.deliver_signal(TIMEOUT_SIGNAL)
+
     function.frozen_since_s = min(function.frozen_since_s, now_s) if is_silent else float("inf")
-    # The process may only have been suspended along with the agent.
-    if now_s - function.frozen_since_s >= REPORT_INTERVAL_S:
+    if now_s - function.frozen_since_s >= CLEANUP_S:
         if (totals := function.totals) is not None and not function.timeout_error:
             # The process cannot report this call itself.
             totals.calls += 1

@@ -218,6 +218,29 @@ class TestLikeADevice:
         with pytest.raises(TimeoutError, match=r"timeout of 0\.05 s"):
             kit.advance(0)
 
+    @pytest.mark.parametrize(("prefix", "wait"), [("", "time.sleep(999)"), ("async ", "await asyncio.sleep(999)")])
+    def test_hung_call_runs_its_finally_block_and_keeps_its_rows(self, make: Make, prefix: str, wait: str) -> None:
+        kit = make(
+            f"import asyncio, time\n@every(1, timeout=1)\n{prefix}def a():\n"
+            f"    try:\n        yield 'valve', 1\n        {wait}\n    finally: yield 'valve', 0\n"
+        )
+        with pytest.raises(TimeoutError):
+            kit.advance(0)
+        assert [row["value"] for row in kit.rows()] == [1, 0]
+
+    @pytest.mark.parametrize("prefix", ["", "async "])
+    def test_call_that_raises_keeps_the_rows_that_it_has_yielded(self, make: Make, prefix: str) -> None:
+        kit = make(f"@every(1)\n{prefix}def a():\n    yield 'n', 1\n    yield child('m1', 2)\n    raise OSError\n")
+        for _ in range(2):
+            with pytest.raises(OSError, match="the agent would say"):
+                kit.advance(1)
+        assert [(row.get("device"), row["value"]) for row in kit.rows()] == [(None, 1), ("m1", 2)] * 2
+
+    def test_invalid_row_of_a_failed_call_does_not_hide_its_exception(self, make: Make) -> None:
+        kit = make("@every(1)\ndef a():\n    yield 5\n    raise OSError('unplugged')\n")
+        with pytest.warns(UserWarning, match="rows of a failed call"), pytest.raises(OSError, match="unplugged"):
+            kit.advance(0)
+
     def test_pull_takes_rows_from_a_continuous_function_and_its_end_is_an_error(self, make: Make) -> None:
         kit = make("@continuous\ndef a():\n    yield 1\n    yield child('m1', 2)\n")
         kit.advance(10)

@@ -203,6 +203,19 @@ class TestRunner:
         )
         assert len(channel.of(frames.FunctionBatch)) == 1
 
+    def test_call_that_raises_after_a_yield_keeps_its_row_and_counts_only_as_failed(self) -> None:
+
+        def meters():
+            yield "voltage", 230.0
+            raise TimeoutError
+
+        found, channel = runner(meters, answering(1.5))
+        found.run()
+        assert [message.rows for message in channel.of(frames.FunctionBatch)] == [1, 1]
+        assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(
+            2, 2, 0, failing=True, rows=2, timer_failures=2
+        )
+
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
     def test_system_exit_in_a_function_counts_as_a_failed_call(self, error: BaseException) -> None:
 
