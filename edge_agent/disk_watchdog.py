@@ -1,7 +1,8 @@
 """Decide when the agent restarts to leave a disk that takes no rows, or to return to it (see `stand_in.py`).
 
-The agent leaves after FIRST_WAIT_S of failed commits, once bridges have acknowledged the disk's backlog. It returns
-once the disk works and has room again, and no sooner than FIRST_WAIT_S after its start.
+The agent leaves after FIRST_WAIT_S of failed commits. Only a full disk's backlog can be sent afterwards, so with any
+other fault it first waits until bridges have acknowledged that. It returns once the disk works and has room again, and
+no sooner than FIRST_WAIT_S after its start.
 
 A restart interrupts controls, so each one doubles both waits, until the disk has worked for RECOVERED_S.
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from edge_agent.spool.errors import DiskFault
 from edge_agent.stand_in import StandIn
 from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.units import format_duration
@@ -63,7 +65,7 @@ class DiskWatchdog:
             if not self._stand_in.find_disk_fault():
                 log.info("the disk works again; restarting to move the spool there")
                 self.wants_restart = True
-        elif not has_backlog and self._stand_in.is_possible:
+        elif self._stand_in.is_possible and (not has_backlog or self._stand_in.find_disk_fault() is DiskFault.FULL):
             log.error("the disk has taken no rows for %s; restarting with a spool in memory", format_duration(lasted_s))
             self.wants_restart = True
 

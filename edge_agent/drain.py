@@ -52,6 +52,10 @@ class Drain:
         if not sender.status.session_answered:
             log.warning("no bridge has answered, so the server may have missed this run")
 
+    def wait_for_backlog(self, is_finished: Callable[[], bool]) -> None:
+        """Wait for the sender of a full disk's backlog."""
+        self._wait_while(lambda: not is_finished(), self._settings.drain_timeout_s or ONCE_DRAIN_TIMEOUT_S)
+
     def report_outcome(self) -> bool:
         """Log whether the spool was drained, and return True if it was."""
         if self._sender.idle:

@@ -122,7 +122,7 @@ def _release_before_opening(folder: Path) -> None:
 class ReservingSpoolFile(SpoolFile):
     """A spool's database with a reserve beside it."""
 
-    def __init__(self, directory: Path, device: str, clock: Clock) -> None:
+    def __init__(self, directory: Path, device: str, clock: Clock, *, exclusive: bool = False) -> None:
         self._folder = directory
         self._reserve = directory / RESERVE_NAME
         self._clock = clock
@@ -132,7 +132,7 @@ class ReservingSpoolFile(SpoolFile):
         """The values to restore when the confinement ends."""
 
         _release_before_opening(directory)
-        super().__init__(directory, device)
+        super().__init__(directory, device, exclusive=exclusive)
         self._is_open = True
         try:
             with self._tolerate_disk_faults():

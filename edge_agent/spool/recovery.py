@@ -4,14 +4,17 @@ The spools of `import` and `replay` hold their progress, so they are not opened 
 
     spool.sqlite.suspect   A sign of corruption was met, so the next opening lets SQLite check the whole database.
     spool.sqlite.loss      The text to report. Its modification time is the last use of the spool before the loss.
-    spool.sqlite.damaged   The database that was set aside, with its write-ahead log if it had one.
+    spool.sqlite.damaged   The database that was set aside, with its write-ahead log if it had one. It is checked
+                           once more, and made read-only if it is corrupt.
+    recovered/             That database if it is sound, until the spool has adopted its rows (`stand_in.py`).
 
-Guarantees: a spool is set aside only if it has stopped the agent and SQLite agrees that it is corrupt, so a bug cannot
-empty the spools of a fleet. Nothing is sent from it, so no row is doubled. New epochs are dated after the lost ones,
-so deduplication does not reject them. After a crash at any step of setting aside, the next opening continues.
+Guarantees: a spool is set aside only if it has stopped the agent, the disk can read all of it, and SQLite agrees that
+it is corrupt. So neither a bug nor a read error empties a spool. Nothing is sent from a corrupt file, so no row is
+doubled. New epochs are dated after the lost ones, so deduplication does not reject them. After a crash at any step, the
+next opening continues.
 
-Limits: one damaged database is kept, for KEPT_S or until the disk is short. A loss is reported at each opening, until
-REPORTED_S have passed and a bridge has acknowledged a newer batch.
+Limits: one damaged database is kept for KEPT_S, or, if it is known to be corrupt, until the disk is short. A loss is
+reported at each opening, until REPORTED_S have passed and a bridge has acknowledged a newer batch.
 """
 
 from __future__ import annotations
@@ -20,14 +23,23 @@ import contextlib
 import logging
 import os
 import sqlite3
+import stat
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from edge_agent.spool_file import CACHE_KIB, FILE_NAME, find_last_use_s, has_rollback_journal, lock_used_folder
-from edgewater.limits import MIB
+from edge_agent.spool_file import (
+    CACHE_KIB,
+    FILE_NAME,
+    describe_wal_damage,
+    find_last_use_s,
+    has_rollback_journal,
+    lock_used_folder,
+    remove_wal_index,
+)
+from edgewater.limits import KIB, MIB
 from edgewater.protocol.names import epoch_created_s
-from edgewater.system.files.durable_folders import sync_folder
+from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .errors import (
     SpoolDamagedError,
@@ -37,18 +49,31 @@ from .errors import (
     is_sign_of_damage,
 )
 from .spool import Spool
+from .wal_recovery import inspect_wal
 
-__all__ = ["DAMAGED_NAME", "KEPT_S", "LOSS_NAME", "REPORTED_S", "expire_damaged_copy", "open_with_recovery"]
+__all__ = [
+    "DAMAGED_NAME",
+    "KEPT_S",
+    "LOSS_NAME",
+    "RECOVERED_NAME",
+    "REPORTED_S",
+    "expire_damaged_copy",
+    "open_with_recovery",
+    "withdraw_loss",
+]
 
 DAMAGED_NAME = f"{FILE_NAME}.damaged"
 LOSS_NAME = f"{FILE_NAME}.loss"
+RECOVERED_NAME = "recovered"
 KEPT_S = 30 * 24 * 3600
 REPORTED_S = 24 * 3600
 _SUSPECT_NAME = f"{FILE_NAME}.suspect"
 _SHORT_BYTES = 40 * MIB
 """A disk with less free space, and less than a tenth, is short. A new release and the reserve need about this much."""
 _PAGE_BYTES_MIN = 512
+_READ_BYTES = 64 * KIB
 _LOSS_CHARACTERS_MAX = 1000
+_LOSS_BY_DAMAGE = "the spool was damaged, and its unsent rows are lost"
 _LOSS_WITHOUT_TEXT = "the spool was damaged, so rows may be lost; check the disk"
 
 log = logging.getLogger("edgewater.agent")
@@ -105,13 +130,15 @@ def _prepare_folder(folder: Path, last_use_s: int) -> None:
         database = folder / FILE_NAME
         is_suspect = (folder / _SUSPECT_NAME).exists()
         if not _is_empty(database):
-            if is_suspect and _is_corrupt(database):
+            if is_suspect and _is_corrupt(database, last_use_s):
+                _check_damaged_copy(folder, last_use_s)  # It is about to be replaced.
                 _set_aside(folder, last_use_s)
         elif is_suspect and (folder / LOSS_NAME).exists():
             _move_wal_aside(folder)  # A crash has interrupted `_set_aside`.
         elif not has_rollback_journal(database):
             text = f"the spool was empty or missing, so any unsent rows are lost; check the disk of {database}"
             _record_loss(folder, text, last_use_s)
+        _check_damaged_copy(folder, last_use_s)
         expire_damaged_copy(folder)
     finally:
         os.close(lock)
@@ -121,17 +148,33 @@ def _is_empty(database: Path) -> bool:
     return not database.exists() or database.stat().st_size == 0
 
 
-def _is_corrupt(database: Path) -> bool:
-    """Ask SQLite. Raise sqlite3.Error if the disk or another process prevents an answer."""
+def _read_through(database: Path) -> None:
+    """Raise OSError unless the disk can read the database and its log. SQLite reports a read error as corruption."""
+    for path in (database, Path(f"{database}-wal")):
+        with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+            while file.read(_READ_BYTES):
+                pass
+
+
+def _is_corrupt(database: Path, last_use_s: int) -> bool:
+    """Ask SQLite. Raise OSError or sqlite3.Error if the disk or another process prevents an answer.
+
+    The check merges the write-ahead log into the database, so it records the loss of any frames itself.
+    """
     if database.stat().st_size < _PAGE_BYTES_MIN:
         return True  # SQLite takes a file of one byte for a new database.
 
+    _read_through(database)
+    wal = inspect_wal(database)
     try:
         with contextlib.closing(sqlite3.connect(database, timeout=0.0)) as connection:
             # This mode needs no shared-memory file, for which a full disk has no room.
             connection.execute("PRAGMA locking_mode = EXCLUSIVE")
             connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
             (verdict,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
+            if verdict == "ok" and (loss := describe_wal_damage(connection, database, wal)):
+                _record_loss(database.parent, loss, last_use_s)
+            remove_wal_index(database)
     except (sqlite3.Error, UnicodeDecodeError) as error:
         if is_sign_of_damage(error):
             return True
@@ -141,10 +184,7 @@ def _is_corrupt(database: Path) -> bool:
 
 def _set_aside(folder: Path, last_use_s: int) -> None:
     _delete_damaged_copy(folder)
-    text = (
-        "the spool was damaged, and its unsent rows are lost; "
-        f"check the disk; the file is kept as {folder / DAMAGED_NAME} while there is room"
-    )
+    text = f"{_LOSS_BY_DAMAGE}; check the disk; the file is kept as {folder / DAMAGED_NAME} while there is room"
     _record_loss(folder, text, last_use_s)
 
     # The database goes first, because without its log it could pass for an intact spool.
@@ -192,6 +232,13 @@ def _update_loss(folder: Path, spool: Spool, last_use_s: int) -> None:
         (folder / _SUSPECT_NAME).unlink()
 
 
+def withdraw_loss(folder: Path, spool: Spool) -> None:
+    """Stop reporting the loss of a database that was set aside, now that it has proved to be sound."""
+    if spool.damage.startswith(_LOSS_BY_DAMAGE) and not (folder / DAMAGED_NAME).exists():
+        (folder / LOSS_NAME).unlink(missing_ok=True)
+        spool.damage = ""
+
+
 def _was_reported(loss: Path, spool: Spool) -> bool:
     """An acknowledged newer batch shows that the agent was connected, and so has sent a health report."""
     lost_until_s = loss.stat().st_mtime
@@ -210,14 +257,39 @@ def _measure_age_s(path: Path) -> float:
 # -- the damaged copy --------------------------------------------------------------------------------------------------
 
 
+def _check_damaged_copy(folder: Path, last_use_s: int) -> None:
+    """Move the database that was set aside to RECOVERED_NAME if it is sound, and otherwise mark it as corrupt."""
+    copy = folder / DAMAGED_NAME
+    recovered = folder / RECOVERED_NAME / FILE_NAME
+    try:
+        if not copy.exists() or _is_marked_corrupt(copy) or recovered.exists():
+            return
+        if _is_corrupt(copy, last_use_s):
+            copy.chmod(stat.S_IRUSR)  # This mark needs no room, and cannot outlast its file.
+        elif not Path(f"{copy}-wal").exists():  # The log stays if the disk has no room to merge it.
+            make_folder(recovered.parent)
+            for leftover in recovered.parent.iterdir():  # SQLite would apply an earlier database's log.
+                leftover.unlink()
+            copy.rename(recovered)
+            sync_folder(recovered.parent)
+            sync_folder(folder)
+    except (sqlite3.Error, OSError) as error:
+        # The current spool may well work.
+        log.warning("%s cannot be checked for rows to deliver (%s); the next start tries again", copy, error)
+
+
+def _is_marked_corrupt(copy: Path) -> bool:
+    return not copy.stat().st_mode & stat.S_IWUSR
+
+
 def expire_damaged_copy(folder: Path) -> None:
-    """Delete the database that was set aside if it is KEPT_S old or the disk is short. The caller holds the lock."""
+    """Delete the database that was set aside if it is KEPT_S old, or corrupt on a short disk. Hold the lock."""
     # On a read-only disk the copy stays, and is deleted by a later call.
     with contextlib.suppress(OSError):
         age_s = _measure_age_s(folder / DAMAGED_NAME)
         disk = os.statvfs(folder)
         is_short = disk.f_bavail * disk.f_frsize < min(_SHORT_BYTES, disk.f_blocks * disk.f_frsize // 10)
-        if is_short or age_s >= KEPT_S:
+        if age_s >= KEPT_S or (is_short and _is_marked_corrupt(folder / DAMAGED_NAME)):
             _delete_damaged_copy(folder)
             log.info("deleted %s, because %s", folder / DAMAGED_NAME, "the disk is short" if is_short else "it is old")
 

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import random
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,18 +14,21 @@ from pathlib import Path
 import pytest
 
 from edge_agent.agent_trial import is_on_trial
-from edge_agent.clock.correction import create_clock_corrector
+from edge_agent.backlog_sender import BacklogSender
+from edge_agent.clock.correction import create_clock_corrector, read_held_back_above
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.errors import SpoolDiskError, SpoolLockedError
 from edge_agent.spool.spool import NewBatch, Spool
 from edge_agent.stand_in import StandIn
+from edge_agent.uplink.reconnect import ReconnectPolicy
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol import columns, wire
+from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import EPOCH_MAX, epoch_created_s
 from tests.support.data.child_batches import children_body
 from tests.support.data.spooled import DEVICE, append_batches, batch, open_spool
 from tests.support.fakes.standing_clock import TRUE_US, WAIT_S, WRONG_US, Clocks, read_rows
-from tests.support.faults.chaos_disk import read_only_disk, small_disk
+from tests.support.faults.chaos_disk import full_disk, read_only_disk, small_disk
 from tests.support.required import requires
 
 
@@ -165,6 +169,39 @@ def test_flagged_rows_of_card_and_memory_are_never_rewritten_and_all_get_a_corre
         shifts_us = {(row.get("device"), row["clock"]): row["shift_us"] for _, row in corrections}
         times_us = [row["ts"] + shifts_us[row["device"], row["unset_clock"]] for _, row in read_rows(spool, "readings")]
         assert times_us == [TRUE_US, TRUE_US]
+
+
+def test_backlog_of_a_killed_agent_opens_without_any_room_and_keeps_the_lock(device: Device, tmp_path: Path) -> None:
+    folder = device.card / "spool"
+    with device.start() as spool:
+        append_batches(spool, batch(1))
+        expected = read_messages(spool)
+        shutil.copytree(folder, tmp_path / "killed")
+    shutil.copytree(tmp_path / "killed", folder, dirs_exist_ok=True)
+    (folder / "spool.sqlite.reserve").unlink()
+    device.stand_in.request()
+
+    with full_disk(device.card), device.start(), contextlib.closing(device.stand_in.open_backlog()) as backlog:
+        assert read_messages(backlog) == expected
+        with pytest.raises(SpoolLockedError), Device(device.card, tmp_path / "other-run").start():
+            pass
+    with device.start() as spool:
+        assert (read_messages(spool), spool.damage) == (expected, "")
+
+
+def test_backlog_sender_releases_no_rows_that_wait_for_the_clock(device: Device, monkeypatch) -> None:
+    monkeypatch.setattr("edge_agent.clock.correction.read_boot_id", lambda: device.clocks.boot)
+    with device.start() as spool:
+        (earlier,) = append_batches(spool, batch(1))
+    with device.start() as spool:
+        create_clock_corrector(spool, device.clocks, WAIT_S).step(0, answered=False)
+        append_batches(spool, batch(2))
+        settings = AgentSettings()
+        endpoints = parse_mqtt_endpoints(settings.mqtt, "mqtt")
+        reconnect = ReconnectPolicy(endpoints, settings.balancing, random.Random(1), settings.broker_failback_s)
+
+        BacklogSender(spool, settings, reconnect, device.clocks)  # It is never started, and connects nowhere.
+        assert read_held_back_above(spool) == earlier.epoch
 
 
 def test_trials_of_installed_and_downloaded_versions_are_recognized(tmp_path: Path, monkeypatch) -> None:

@@ -153,6 +153,20 @@ def test_rows_arrive_once_from_a_card_that_is_full_then_read_only_then_works(dev
     device.assert_all_arrive_once(bridge)
 
 
+def test_backlog_is_sent_from_a_card_without_any_room(device, bridge) -> None:
+    (device.spool / "spool.sqlite.reserve").unlink()  # On ext4, its blocks would go to root.
+    with full_disk(device.card):
+        bridge.rows_max = sys.maxsize
+        device.begin("full")
+        until(lambda: len(read_numbers(bridge).get("card", ())) == device.accepted["card"], what="the card's backlog")
+        device.wait_for("rows_durable")
+        assert device.end() == 0
+        assert bridge.closed == []
+
+    device.assert_all_arrive_once(bridge)
+    assert len(bridge.closed) == 2
+
+
 @pytest.mark.parametrize("point", ["agent.adopt.before_commit", "agent.adopt.after_commit"])
 def test_rows_from_memory_arrive_once_after_a_kill_during_the_copy(device, bridge, point: str) -> None:
     with read_only_disk(device.card):

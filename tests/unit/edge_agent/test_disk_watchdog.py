@@ -54,6 +54,7 @@ def test_waits_double_with_each_restart_until_the_disk_has_worked_for_long(tmp_p
     ("stand_in", "changes"),
     [
         (FakeStandIn(), {"has_backlog": True}),
+        (FakeStandIn(fault=DiskFault.READ_ONLY), {"has_backlog": True}),
         (FakeStandIn(), {"may_restart": False}),
         (FakeStandIn(is_possible=False), {}),
         (FakeStandIn(is_in_use=True), {"may_restart": False}),
@@ -63,6 +64,10 @@ def test_waits_double_with_each_restart_until_the_disk_has_worked_for_long(tmp_p
 def test_no_restart_while_it_is_forbidden_or_would_not_help(tmp_path: Path, stand_in: FakeStandIn, changes) -> None:
     assert run(tmp_path, stand_in, **changes) is None
     assert stand_in.checks <= DAY_S / 60
+
+
+def test_backlog_of_a_full_disk_does_not_delay_the_restart(tmp_path: Path) -> None:
+    assert run(tmp_path, FakeStandIn(fault=DiskFault.FULL), has_backlog=True) == 300
 
 
 def test_restart_waits_for_the_end_of_the_launchers_trial(tmp_path: Path) -> None:

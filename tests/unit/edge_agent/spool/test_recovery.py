@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import io
 import os
 import random
 import shutil
@@ -12,11 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from edge_agent.settings import AgentSettings
 from edge_agent.spool import recovery
 from edge_agent.spool.errors import DiskFault, SpoolDamagedError, SpoolDiskError, SpoolLockedError, SpoolWriteError
-from edge_agent.spool.recovery import DAMAGED_NAME, KEPT_S, REPORTED_S, expire_damaged_copy, open_with_recovery
+from edge_agent.spool.recovery import DAMAGED_NAME, KEPT_S, REPORTED_S, expire_damaged_copy
 from edge_agent.spool.spool import Spool, SpoolSettings
 from edge_agent.spool_file import FILE_NAME, VERSION, SpoolFile, lock_used_folder
+from edge_agent.stand_in import StandIn
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.protocol import wire
@@ -25,6 +29,7 @@ from edgewater.system.clock import ManualClock
 from tests.support.data.spooled import DEVICE, append_batches, batch, value_of
 
 WAL_NAME = f"{FILE_NAME}-wal"
+SUSPECT_NAME = f"{FILE_NAME}.suspect"
 DAY_S = 24 * 3600
 
 
@@ -35,19 +40,24 @@ class Device:
         self.folder = folder
         self.database = folder / FILE_NAME
         self.arrived = []
+        self.opened = []
         self.clock = ManualClock(time.time_ns() // 1000)
         self.server_ms = self.clock.time_us() // 1000
         self._dedup = PartitionDedup(0, [0] * limits.SHARDS)
         self._offset = 0
         self._random = random.Random(1)
 
-    def create_spool(self, name=DEVICE):
+    def create_spool(self, name=DEVICE, folder=None):
         settings = SpoolSettings(compress=False)
-        self.spool = Spool(self.folder, name, settings, self.clock, random_32=lambda: self._random.getrandbits(32))
+        self.spool = Spool(
+            folder or self.folder, name, settings, self.clock, random_32=lambda: self._random.getrandbits(32)
+        )
+        self.opened.append(self.spool)
         return self.spool
 
     def start(self, name=DEVICE):
-        return contextlib.closing(open_with_recovery(self.folder, lambda: self.create_spool(name)))
+        stand_in = StandIn(AgentSettings(dir=self.folder), name, lambda folder, _: self.create_spool(name, folder))
+        return contextlib.closing(stand_in.open_best_spool(is_on_trial=False))
 
     def deliver(self, message):
         self._offset += 1
@@ -81,6 +91,14 @@ class Device:
             shutil.rmtree(self.folder)
             shutil.copytree(image, self.folder)
         shutil.rmtree(image)
+
+    def set_sound_spool_aside(self, monkeypatch):
+        """Do what 0.9 does after a read error, and then send 3."""
+        (self.folder / SUSPECT_NAME).touch()
+        with monkeypatch.context() as patch:
+            patch.setattr(recovery, "_is_corrupt", lambda *_: True)
+            patch.setattr(recovery, "_check_damaged_copy", lambda *_: None)
+            assert "unsent rows are lost" in self.run(3)
 
     def execute(self, sql):
         with contextlib.closing(sqlite3.connect(self.database)) as database, database:
@@ -204,7 +222,9 @@ class Crash(BaseException):
     pass
 
 
-def test_crash_at_any_step_of_setting_aside_is_finished_by_the_next_start(tmp_path, monkeypatch):
+@pytest.fixture
+def start_and_crash(monkeypatch):
+    """Return a function that starts a device, crashes before that step of its file operations, and says if it did."""
     steps_left = 0
 
     def crash_before(function):
@@ -220,16 +240,25 @@ def test_crash_at_any_step_of_setting_aside_is_finished_by_the_next_start(tmp_pa
     for name in ("rename", "unlink", "utime", "fsync"):
         monkeypatch.setattr(os, name, crash_before(getattr(os, name)))
 
-    for step in range(1, 100):
-        device = Device(tmp_path / str(step) / "spool")
-        device.leave_backlog(killed=True)
-        os.truncate(device.database, 10)
+    def start(device, step):
+        nonlocal steps_left
         steps_left = step
         with contextlib.suppress(Crash):
             device.start()
         has_crashed, steps_left = steps_left <= 0, 0
-        device.spool.close()
-        if not has_crashed:
+        for spool in device.opened:
+            spool.close()
+        return has_crashed
+
+    return start
+
+
+def test_crash_at_any_step_of_setting_aside_is_finished_by_the_next_start(tmp_path, start_and_crash):
+    for step in range(1, 100):
+        device = Device(tmp_path / str(step) / "spool")
+        device.leave_backlog(killed=True)
+        os.truncate(device.database, 10)
+        if not start_and_crash(device, step):
             break
 
         assert "was damaged" in device.run(3), step
@@ -237,6 +266,95 @@ def test_crash_at_any_step_of_setting_aside_is_finished_by_the_next_start(tmp_pa
         assert (device.folder / DAMAGED_NAME).stat().st_size == 10, step
         assert (device.folder / f"{DAMAGED_NAME}-wal").stat().st_size > 20 * 3000, step
     assert 10 < step < 99
+
+
+def shorten_disk(monkeypatch, free_blocks=500):
+    disk = os.statvfs_result((4096, 4096, 10**6, free_blocks, free_blocks, 0, 0, 0, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
+
+
+def fail_reads(monkeypatch, name):
+    """Let the disk fail beyond the headers of the file `name`."""
+    open_path = Path.open
+
+    class FailingFile(io.FileIO):
+        def read(self, size):
+            if size > 4096:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            return super().read(size)
+
+    def open_failing(path, *arguments, **keywords):
+        return FailingFile(path) if path.name == name else open_path(path, *arguments, **keywords)
+
+    monkeypatch.setattr(Path, "open", open_failing)
+
+
+@pytest.mark.parametrize("name", [FILE_NAME, WAL_NAME])
+def test_read_error_is_a_failing_disk_and_keeps_the_backlog(device, monkeypatch, name):
+    device.leave_backlog(killed=True)
+    (device.folder / SUSPECT_NAME).touch()
+    fail_reads(monkeypatch, name)
+    with pytest.raises(SpoolDiskError) as raised:
+        device.start()
+    assert raised.value.fault is DiskFault.FAILING
+
+    monkeypatch.undo()
+    assert device.run(3) == ""
+    assert device.arrived == [1, 2, *range(100, 120), 3]
+
+
+def test_check_of_a_killed_spool_reports_no_loss(device):
+    device.leave_backlog(killed=True)
+    (device.folder / SUSPECT_NAME).touch()
+    assert device.run(3) == ""
+    assert device.arrived == [1, 2, *range(100, 120), 3]
+
+
+def test_check_does_not_hide_a_log_that_was_cut(device):
+    device.leave_backlog(killed=True)
+    HARMS["halved"](device.folder / WAL_NAME)
+    (device.folder / SUSPECT_NAME).touch()
+    assert "write-ahead log is damaged" in device.run(3)
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_sound_spool_that_was_set_aside_is_delivered_before_it_expires(device, monkeypatch, killed):
+    device.leave_backlog(killed=killed)
+    device.set_sound_spool_aside(monkeypatch)
+    pass_time(monkeypatch, KEPT_S + DAY_S)
+
+    assert [device.run(4), device.run(5)] == ["", ""]
+    assert device.arrived == [1, 2, 3, *range(100, 120), 4, 5]
+    assert sorted(path.name for path in device.folder.iterdir()) == ["spool.lock", FILE_NAME]
+
+
+@pytest.mark.parametrize(("fault", "report"), [("no room", "unsent rows wait in"), ("read error", "was damaged")])
+def test_sound_spool_that_cannot_be_adopted_yet_outlasts_a_short_disk(device, monkeypatch, fault, report):
+    device.leave_backlog()
+    device.set_sound_spool_aside(monkeypatch)
+    with monkeypatch.context() as patch:
+        shorten_disk(patch, free_blocks=20)
+        if fault == "read error":
+            fail_reads(patch, DAMAGED_NAME)
+        assert report in device.run(4)
+        expire_damaged_copy(device.folder)
+
+    assert device.run(5) == ""
+    assert device.arrived == [1, 2, 3, 4, *range(100, 120), 5]
+
+
+def test_crash_at_any_step_of_adopting_a_sound_spool_delivers_each_row_once(tmp_path, monkeypatch, start_and_crash):
+    for step in range(1, 100):
+        device = Device(tmp_path / str(step) / "spool")
+        device.leave_backlog(killed=True)
+        device.set_sound_spool_aside(monkeypatch)
+        has_crashed = start_and_crash(device, step)
+
+        assert device.run(4) == "", step
+        assert device.arrived == [1, 2, 3, *range(100, 120), 4], step
+        if not has_crashed:
+            break
+    assert 5 < step < 99
 
 
 def test_only_the_latest_damaged_file_is_kept_and_only_for_a_month(device, monkeypatch):
@@ -254,7 +372,7 @@ def test_only_the_latest_damaged_file_is_kept_and_only_for_a_month(device, monke
 def test_short_disk_keeps_no_damaged_file_but_reports_the_loss(device, monkeypatch):
     device.leave_backlog()
     zero(device.database)
-    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 10**6, 500, 500, 0, 0, 0, 0, 255)))
+    shorten_disk(monkeypatch)
     assert "was damaged" in device.run(3)
     assert list(device.folder.glob("*damaged*")) == []
 
