@@ -1,6 +1,6 @@
 """Measure sensors' JSON messages under `edgewater up`, where the broker has a journal and the mapping an outbox.
 
-    python benchmarks/sensor_messages.py [--release 1c86a67c] [--sync-before-ack] [--messages 50000] [--rounds 8]
+    python benchmarks/sensor_messages.py [--release 1c86a67c] [--without-syncs] [--messages 50000] [--rounds 8]
     python benchmarks/sensor_messages.py --sensors number thermostat tasmota
 
 A message of `number` has one reading, that of a `thermostat` five numbers and two texts, and that of `tasmota` nine
@@ -32,7 +32,7 @@ from benchmarks.support.footprint import read_cpu_s
 from benchmarks.support.sensors import SENSORS, Sensor
 from benchmarks.support.site_project import Project
 from benchmarks.support.stored_rows import count_landed, has_same_rows, read_lake_rows
-from benchmarks.typical_site import SYNCING, THIS_CODE, print_table
+from benchmarks.typical_site import THIS_CODE, UNSYNCED, print_table
 from edgewater.status.status_file import read_status
 from tests.support.processes import ROOT
 from tests.support.services.released_wheels import unpacked_release
@@ -46,14 +46,14 @@ COLUMNS = ("messages/s", "broker, CPU us", "mapping, CPU us", "all services, CPU
 
 
 class Site:
-    """A running project with a mapping for each sensor. `name` is THIS_CODE, SYNCING or a release's commit."""
+    """A running project with a mapping for each sensor. `name` is THIS_CODE, UNSYNCED or a release's commit."""
 
     def __init__(self, name: str, sensors: Sequence[Sensor], cleanup: contextlib.ExitStack) -> None:
         folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="edgewater-bench-")))
         mappings = "".join(sensor.mapping for sensor in sensors)
         (folder / "edgewater.toml").write_text(f"[project]\n{mappings}")
-        source = ROOT if name in (THIS_CODE, SYNCING) else unpacked_release(name)
-        self._project = Project(folder, sys.executable, source, sync_before_ack=name == SYNCING)
+        source = ROOT if name in (THIS_CODE, UNSYNCED) else unpacked_release(name)
+        self._project = Project(folder, sys.executable, source, skips_syncs=name == UNSYNCED)
         self.lake = self._project.data / "lake"
         self._sent_rows = 0
 
@@ -119,7 +119,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sensors", nargs="+", choices=list(SENSORS), default=["number"])
     parser.add_argument("--release", help="the commit that runs beside this code")
-    parser.add_argument("--sync-before-ack", action="store_true", help="also run this code with that setting")
+    parser.add_argument("--without-syncs", action="store_true", help="also run this code with sync_before_ack = false")
     parser.add_argument("--messages", type=int, default=50_000, help="the number of messages in a turn")
     parser.add_argument("--rounds", type=int, default=8, help="the number of turns of each site")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
@@ -130,8 +130,8 @@ def main() -> None:
     names = [THIS_CODE]
     if arguments.release:
         names.append(arguments.release)
-    if arguments.sync_before_ack:
-        names.append(SYNCING)
+    if arguments.without_syncs:
+        names.append(UNSYNCED)
 
     sensors = [sensor for name, sensor in SENSORS.items() if name in arguments.sensors]
     with contextlib.ExitStack() as cleanup:

@@ -1,6 +1,6 @@
 """Measure the memory, CPU time and disk writes of a typical small site, beside Mosquitto with InfluxDB.
 
-    python benchmarks/typical_site.py [--release a9dbad88] [--sync-before-ack] [--seconds 900] [--python PATH]
+    python benchmarks/typical_site.py [--release a9dbad88] [--without-syncs] [--seconds 900] [--python PATH]
     python benchmarks/typical_site.py --seconds 3600 --memory-limit-mb 900
     python benchmarks/typical_site.py --history-days 365 --seconds 1800 --memory-limit-mb 900 [--history-folder PATH]
     python benchmarks/typical_site.py --init [--release a9dbad88] [--seconds 60]
@@ -52,7 +52,7 @@ from tests.support.services.released_wheels import unpacked_release
 from tests.support.wait import until
 
 THIS_CODE = "this code"
-SYNCING = "sync_before_ack"
+UNSYNCED = "without syncs"
 PEER = "Mosquitto and InfluxDB"
 IMAGE_BYTES = 4 << 30
 MEMORY_INTERVAL_S = 30
@@ -103,7 +103,7 @@ class Costs:
 
 
 class MeasuredSite:
-    """A site on a disk of its own. `name` is THIS_CODE, SYNCING, PEER or the commit of a release."""
+    """A site on a disk of its own. `name` is THIS_CODE, UNSYNCED, PEER or the commit of a release."""
 
     def __init__(self, name: str, arguments: argparse.Namespace, cleanup: contextlib.ExitStack) -> None:
         temporary = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="edgewater-bench-"))
@@ -119,8 +119,8 @@ class MeasuredSite:
         if name == PEER:
             self.site = PeerSite(folder, cleanup)
         else:
-            source = ROOT if name in (THIS_CODE, SYNCING) else unpacked_release(name)
-            project = Project(folder, arguments.python, source, self.group, sync_before_ack=name == SYNCING)
+            source = ROOT if name in (THIS_CODE, UNSYNCED) else unpacked_release(name)
+            project = Project(folder, arguments.python, source, self.group, skips_syncs=name == UNSYNCED)
             self.site = arguments.kind(project, cleanup)
         print(f"{name} runs in {folder}", flush=True)
 
@@ -224,7 +224,7 @@ def parse_arguments() -> argparse.Namespace:
         "--idle", dest="kind", action="store_const", const=IdleStack, help="run a stack without any load"
     )
     parser.add_argument("--release", help="the commit that runs beside this code, or with a history instead of it")
-    parser.add_argument("--sync-before-ack", action="store_true", help="also run this code with that setting")
+    parser.add_argument("--without-syncs", action="store_true", help="also run this code with sync_before_ack = false")
     parser.add_argument("--seconds", type=float, default=900, help="how long the costs are measured")
     parser.add_argument("--warm-up", type=float, default=60, help="the seconds before that")
     parser.add_argument("--probes", type=int, default=30, help="the number of messages whose delays are measured")
@@ -252,8 +252,8 @@ def main() -> None:
     names = [THIS_CODE]
     if arguments.release:
         names.append(arguments.release)
-    if arguments.sync_before_ack:
-        names.append(SYNCING)
+    if arguments.without_syncs:
+        names.append(UNSYNCED)
     if not shutil.which("influxd"):
         print("the peer is left out (apt-get install influxdb mosquitto)")
     elif arguments.kind is EdgewaterSite:

@@ -95,7 +95,7 @@ class Project:
     python: str
     source: Path
     group: MemoryGroup | None = None
-    sync_before_ack: bool = False
+    skips_syncs: bool = False
 
     @property
     def data(self) -> Path:
@@ -108,8 +108,8 @@ class Project:
             command = self.group.wrap(command)
 
         environment = {**os.environ, "PYTHONPATH": str(self.source)}
-        if self.sync_before_ack:
-            environment["EDGEWATER_MQTT__SYNC_BEFORE_ACK"] = "true"
+        if self.skips_syncs:
+            environment["EDGEWATER_MQTT__SYNC_BEFORE_ACK"] = "false"
         return subprocess.Popen(command, cwd=self.folder, env=environment, stdout=subprocess.DEVNULL)
 
     def run(self, *arguments: str) -> None:

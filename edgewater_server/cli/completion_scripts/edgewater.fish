@@ -1076,7 +1076,7 @@ complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l in-flight-max -x -
 complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l stall-timeout-s -x -d 'a subscriber with a full queue that reads nothing for this long is disconnected (default: 10.0)'
 complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l retained-bytes-max -x -d 'maximum total size of retained messages; at the limit, new ones are not retained (default: 16MiB)'
 complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l journal-bytes-max -x -d 'under `up`: bytes kept for one mapping, on disk and in memory; further messages are lost, except that quiet topics share a reserve of an eighth more (default: 32MiB)'
-complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l sync-before-ack -xka "true false" -d 'under `up`: acknowledge a mapping'"'"'s message only once it would survive a power cut; this about doubles a small site'"'"'s disk writes (default: false)'
+complete -c edgewater -n '_shtab_edgewater_using mqtt run' -l sync-before-ack -xka "true false" -d 'under `up`: acknowledge a mapping'"'"'s message only once it would survive a power cut; false writes less to the disk, but a power cut then loses about two seconds (default: true)'
 complete -c edgewater -n '_shtab_edgewater_using mqtt; and test $_shtab_edgewater_npos -eq 0' -a config -d 'print a mosquitto.conf with the settings that Edgewater needs'
 complete -c edgewater -n '_shtab_edgewater_using mqtt config' -s h -l help -d 'show this help message and exit'
 complete -c edgewater -n '_shtab_edgewater_using mqtt config' -l debug -d 'show tracebacks and debug logging'

@@ -2061,7 +2061,7 @@ _shtab_edgewater_mqtt_run_options=(
   "--stall-timeout-s[a subscriber with a full queue that reads nothing for this long is disconnected (default\: 10.0)]:stall_timeout_s:"
   "--retained-bytes-max[maximum total size of retained messages\; at the limit, new ones are not retained (default\: 16MiB)]:retained_bytes_max:"
   "--journal-bytes-max[under \`up\`\: bytes kept for one mapping, on disk and in memory\; further messages are lost, except that quiet topics share a reserve of an eighth more (default\: 32MiB)]:journal_bytes_max:"
-  "--sync-before-ack[under \`up\`\: acknowledge a mapping\'s message only once it would survive a power cut\; this about doubles a small site\'s disk writes (default\: false)]:sync_before_ack:(true false)"
+  "--sync-before-ack[under \`up\`\: acknowledge a mapping\'s message only once it would survive a power cut\; false writes less to the disk, but a power cut then loses about two seconds (default\: true)]:sync_before_ack:(true false)"
 )
 
 # guard to ensure default positional specs are added only once per session

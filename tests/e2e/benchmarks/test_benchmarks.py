@@ -17,7 +17,7 @@ BENCHMARKS = [
     ("log_beside_kafka.py", ["--embedded-only"], "every record was given back as it was appended"),
     ("mapping.py", [], "each value published is in the log exactly once"),
     ("mapping_http.py", [], "each value is in the log exactly once"),
-    ("sensor_messages.py", ["--sync-before-ack"], "each value is in the lake once"),
+    ("sensor_messages.py", ["--without-syncs"], "each value is in the lake once"),
     ("table_files.py", [], "both have the same values"),
     ("import_history.py", [], "each reading is stored once"),
     ("devices.py", [], "each row of each device once, with its value"),

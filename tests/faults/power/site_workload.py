@@ -138,7 +138,7 @@ class Site:
         self._function_ledger = Ledger(MayLose.END_OF_RUN)
 
         settings = disk.path / "edgewater.toml"
-        settings.write_text(_SETTINGS.format(mqtt="sync_before_ack = true" if sync_before_ack else ""))
+        settings.write_text(_SETTINGS.format(mqtt="" if sync_before_ack else "sync_before_ack = false"))
         (disk.path / "counter.py").write_text(_FUNCTION.format(ledger=str(self._calls)))
         (disk.path / "tally.py").write_text(_JOB)
         disk.sync()

@@ -1,4 +1,4 @@
-"""Power cuts of a whole site double nothing, and with `sync_before_ack` they lose no acknowledged message."""
+"""Power cuts of a whole site double nothing, and with default settings they lose no acknowledged message."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def run_cuts(folder, cuts: list[Cut], rng: random.Random, *, sync_before_ack: bo
         assert site.up.interrupt() == 0
         repair = run(edgewater("repair", "--dir", site.up.directory))
         assert repair.stdout.startswith("no damage remains"), repair.stdout + repair.stderr
-        print_counts(site, "with sync_before_ack" if sync_before_ack else "by default")
+        print_counts(site, "by default" if sync_before_ack else "without sync_before_ack")
 
 
 def print_counts(site: Site, mode: str) -> None:
@@ -139,7 +139,7 @@ def print_counts(site: Site, mode: str) -> None:
             print(f"count: {len(acknowledged - ledger.seen)} messages lost {mode}")
 
 
-def test_cuts_with_sync_before_ack_lose_and_double_nothing(tmp_path, seed):
+def test_cuts_with_default_settings_lose_and_double_nothing(tmp_path, seed):
     rng = random.Random(seed)
     cuts = [
         Cut(Phase.MAINTENANCE, rng.choice(COMPACTION_POINTS)),
@@ -149,7 +149,7 @@ def test_cuts_with_sync_before_ack_lose_and_double_nothing(tmp_path, seed):
     run_cuts(tmp_path, cuts, rng, sync_before_ack=True)
 
 
-def test_cuts_with_default_settings_double_nothing(tmp_path, seed):
+def test_cuts_without_sync_before_ack_double_nothing(tmp_path, seed):
     rng = random.Random(seed)
     cuts = [Cut(Phase.TRAFFIC, "mapping.append.after"), Cut(Phase.RECOVERY, rng.choice(RECOVERY_POINTS))]
     run_cuts(tmp_path, cuts, rng, sync_before_ack=False)

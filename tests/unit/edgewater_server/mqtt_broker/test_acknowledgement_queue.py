@@ -1,4 +1,4 @@
-"""Test when the broker acknowledges a message with `sync_before_ack`, and what it does during a slow sync."""
+"""Test when the broker acknowledges a message by default, and what it does during a slow sync."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_power_cut_keeps_an_acknowledged_message_in_the_journal_of_each_mapping(
     root.mkdir()
 
     async def scenario(disk):
-        async with run_broker(root, mapping() + mapping("wide", "+/a"), sync_before_ack=True) as broker:
+        async with run_broker(root, mapping() + mapping("wide", "+/a")) as broker:
             sensor = await connect(broker)
             for number in range(1, 21):
                 await sensor.send(encode_message(number, qos=generator.choice([1, 2])))
@@ -91,7 +91,7 @@ def test_power_cut_keeps_an_acknowledged_message_in_the_journal_of_each_mapping(
 
 def test_slow_sync_holds_acknowledgements_in_order_but_no_subscriber_ping_or_agent(tmp_path):
     async def scenario():
-        async with run_broker(tmp_path, mapping() + mapping("wide", "+/batch/#"), sync_before_ack=True) as broker:
+        async with run_broker(tmp_path, mapping() + mapping("wide", "+/batch/#")) as broker:
             sensor, agent = await connect(broker), await connect(broker, "agent")
             readers = [await subscribe(broker, "plant/#"), await connect_mapping(broker)]
 
@@ -116,7 +116,7 @@ def test_client_with_too_many_messages_in_flight_waits_for_the_sync(tmp_path, mo
     monkeypatch.setattr(acknowledgement_queue, "PACKET_IDS", 3)
 
     async def scenario():
-        async with run_broker(tmp_path, mapping(), sync_before_ack=True) as broker:
+        async with run_broker(tmp_path, mapping()) as broker:
             sensor = await connect(broker)
             with stall_syncs():
                 await sensor.send(b"".join(map(encode_message, range(1, 11))))
@@ -128,7 +128,7 @@ def test_client_with_too_many_messages_in_flight_waits_for_the_sync(tmp_path, mo
 
 def test_orderly_stop_acknowledges_the_messages_that_it_keeps(tmp_path):
     async def scenario():
-        async with run_broker(tmp_path, mapping(), sync_before_ack=True) as broker:
+        async with run_broker(tmp_path, mapping()) as broker:
             sensor = await connect(broker)
             with stall_syncs():
                 await sensor.send(encode_message(1))
@@ -146,7 +146,7 @@ def test_full_disk_is_reported_and_messages_are_acknowledged_and_wait_in_memory(
         return True
 
     async def scenario():
-        async with run_broker(tmp_path, mapping(), sync_before_ack=True) as broker:
+        async with run_broker(tmp_path, mapping()) as broker:
             sensor = await connect(broker)
             with watch_files(tmp_path, refuse):
                 for number in (1, 2):
@@ -176,7 +176,7 @@ def test_status_is_written_during_a_slow_sync_and_reports_it(tmp_path, monkeypat
         with stall_syncs():
             publish(broker, "plant/a")
             (problem,) = await asyncio.to_thread(until, lambda: statuses[-1].journal_problems, what="the problem")
-            assert "sync of the journal of mapping plant, so a power cut would lose" in problem["text"]
+            assert "sync of the journal of mapping plant, so its messages are not acknowledged" in problem["text"]
         await asyncio.to_thread(until, lambda: not statuses[-1].journal_problems, what="the end of the problem")
 
         _, stop = handle_signals.call_args.args

@@ -96,6 +96,21 @@ def test_preallocated_file_keeps_its_length_and_is_emptied_after_a_minute(tmp_pa
     assert b"secret" not in path.read_bytes()
 
 
+@pytest.mark.parametrize(("messages", "blocks"), [(1, 1), (2000, 17)])
+def test_emptied_file_is_preallocated_for_as_many_messages_as_it_had(tmp_path, monkeypatch, messages, blocks):
+    monkeypatch.setattr(journal_module, "_KEEP_PREALLOCATED_S", 0)
+    with closing(Journal(tmp_path / "j", preallocates=True)) as journal:
+        append(journal, *range(messages))
+        asyncio.run(journal.sync())
+        for _ in range(messages):
+            journal.trim_first()
+        asyncio.run(journal.compact())
+
+        append(journal, 0)
+        asyncio.run(journal.sync())
+        assert journal.path.stat().st_size // 4096 + 1 == blocks
+
+
 @pytest.mark.parametrize(
     ("event", "expected"), [("nothing", {"j": [8, 9]}), ("rename", {"k": [8, 9]}), ("removal", {})]
 )
