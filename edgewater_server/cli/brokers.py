@@ -192,6 +192,7 @@ def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
     from edgewater_server.mqtt_broker.acl import AccessControlList, build_command_rules, build_rules, parse_grants
     from edgewater_server.mqtt_broker.acl_markers import add_markers
     from edgewater_server.mqtt_broker.command_topics import read_command_topics
+    from edgewater_server.mqtt_broker.rebirth_grants import build_rebirth_rules
     from edgewater_server.mqtt_broker.sensor_acl import describe_open_commands, sensor_rules
 
     flags = {"grants": arguments.grants, "passwords": arguments.passwords}
@@ -201,6 +202,8 @@ def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
     rules = [*add_markers(base_rules), *(rule for name in sensors for rule in sensor_rules(name))]
     commands = [] if arguments.config is None else read_command_topics(arguments.config)
     rules += build_command_rules(commands, list(sensors))
+    if arguments.config is not None:
+        rules += build_rebirth_rules(TomlFile.read(arguments.config))
     sys.stdout.write(AccessControlList(rules).render_acl_file())
     for warning in describe_open_commands(commands, sensors):
         print(f"warning: {warning}", file=sys.stderr)

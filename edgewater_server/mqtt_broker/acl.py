@@ -36,11 +36,21 @@ from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_byte
 
 from .command_topics import COMMAND_SENDERS, CommandTopic, select_own_commands
 
-__all__ = ["Access", "AccessControlList", "AclRule", "Action", "build_command_rules", "build_rules", "parse_grants"]
+__all__ = [
+    "MAPPING_SERVICES",
+    "Access",
+    "AccessControlList",
+    "AclRule",
+    "Action",
+    "build_command_rules",
+    "build_rules",
+    "parse_grants",
+]
 
 Access = Literal["read", "write", "readwrite", "deny"]
 Action = Literal["publish to", "read", "subscribe to"]
 ANY_USER = "%u"
+MAPPING_SERVICES = ("service:mapping", "service/mapping")
 GRANTS_MAX = 1000
 CACHED_BYTES_MAX = 48 * MIB
 CACHED_TOPIC_CHARACTERS_MAX = 200
@@ -102,7 +112,7 @@ def build_rules(*, mapped: Iterable[str] = (), grants: Iterable[AclRule] = ()) -
     for name in ("service:import", "service/import"):
         acl_rules += [AclRule(name, "write", topic_filter) for topic_filter in shard_filters()]
         acl_rules.append(AclRule(name, "read", ack_prefix + "+"))
-    for name in ("service:mapping", "service/mapping"):
+    for name in MAPPING_SERVICES:
         acl_rules += [
             AclRule(name, "deny", _EDGEWATER_TOPICS),
             *(AclRule(name, "read", topic_filter) for topic_filter in mapped_filters),

@@ -33,7 +33,7 @@ KEYS: Map[str, tuple[str, str]] = {
     "format": ("text", f"encoding of the payloads: {', '.join(FORMATS)} (default: json, or a plain value)"),
     "rebirth": (
         "boolean",
-        "for format sparkplug: ask a node for its births if its aliases are unknown (default: false)",
+        "for format sparkplug over MQTT: ask a node for its births if its aliases are unknown (default: true)",
     ),
     "keep_alive": ("list", "for preset victron: the portal ids of the GX devices to which it publishes keep-alives"),
     "device": ("text", "the device: {1} is level 1 of the topic from 0, {1:} several levels, {field:a.b} a field"),

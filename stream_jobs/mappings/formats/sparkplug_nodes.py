@@ -76,6 +76,8 @@ class _Node:
     lost_because: str = "no birth that declares it has been received"
     request_at_s: float = 0.0
     request_interval_s: float = REBIRTH_INTERVAL_S[0]
+    has_request_helped: bool = False
+    """Whether data has been decoded since the last request. Silence does not tell, because a node may be slow."""
 
     def forget_aliases(self, reason: str) -> None:
         self.bd_seq = None
@@ -118,8 +120,9 @@ class SparkplugNodes:
             return None
 
         first_s, longest_s = REBIRTH_INTERVAL_S
-        if now_s > node.request_at_s + node.request_interval_s:
-            node.request_interval_s = first_s  # The last request has helped for a while.
+        if node.has_request_helped and now_s > node.request_at_s + node.request_interval_s:
+            node.request_interval_s = first_s
+        node.has_request_helped = False
         node.request_at_s = now_s + node.request_interval_s
         node.request_interval_s = min(2 * node.request_interval_s, longest_s)
 
@@ -162,19 +165,25 @@ class SparkplugNodes:
                 node.births[device].names.clear()
                 node.births[device].position = previous_birth.position
 
+        birth = node.get_birth(device, position)
         try:
-            metrics = _read_message(message, node.get_birth(device, position))
+            metrics = _read_message(message, birth)
         except MissingBirthError as error:
             self._needs_birth = key
+            if birth.names:
+                node.has_request_helped = False  # The node uses an alias that its birth does not declare.
             reason = node.lost_because
             if node.sequence.missing and kind.endswith("DATA"):
                 self._keep_early_message(node, position, _EarlyMessage(topic, device, payload))
                 reason = "a message before it is missing; if that one still arrives, the rows of both are stored"
             raise MissingBirthError(
-                f"{error}: {reason}; with rebirth = true, an MQTT mapping asks the node for its births"
+                f"{error}: {reason}; an MQTT mapping asks the node for its births, unless it has rebirth = false "
+                "or the broker denies it the node's NCMD topic"
             ) from None
 
-        if not kind.endswith("DATA"):
+        if kind.endswith("DATA"):
+            node.has_request_helped = True
+        else:
             metrics.append(_make_metric(ONLINE_METRIC, kind != "DDEATH", _get_time(message)))
         return [(topic, {"metrics": metrics}), *self._read_early_messages(node)]
 

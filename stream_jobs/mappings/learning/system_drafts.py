@@ -19,11 +19,11 @@ from .tracing import decode_samples
 
 __all__ = ["draft_statestream", "draft_system"]
 
+_REBIRTH_NOTE = (
+    "the mapping may publish a Rebirth command to a node whose aliases it does not know; "
+    "with `rebirth = false`, such messages are dead letters until the node's next birth"
+)
 _NOTES = {
-    "rebirth": (
-        "the mapping may publish a Rebirth command to a node whose aliases it does not know; "
-        "without `rebirth`, such messages are dead letters until the node's next birth"
-    ),
     "keep_alive": "the mapping may publish to R/PORTAL/keepalive, without which a GX device stops after a minute",
     "ends_offline": "the readings in `ends_offline` have no value while their device is offline",
 }
@@ -70,6 +70,8 @@ def draft_system(system: System, topics: SortedTopics, messages: Sequence[Sample
     keys["ignore_topics"] += _list_exclusions(foreign, topics)
 
     findings = [Finding("assumed", note) for key, note in _NOTES.items() if key in keys]
+    if system.format == "sparkplug":
+        findings.append(Finding("assumed", _REBIRTH_NOTE))
     if system.preset == "tasmota":
         findings += _check_tasmota_results(system, topics)
     if availability := [topic for topic in foreign if topic.endswith(("/online", "/status"))]:
@@ -93,8 +95,6 @@ def _choose_keys(system: System, topics: SortedTopics) -> Keys:
 
     if system.format != "json":
         keys["format"] = system.format
-    if system.format == "sparkplug":
-        keys["rebirth"] = True
     if system.preset == "victron":
         keys["keep_alive"] = sorted({topic.split("/")[1] for topic in system.filters})
     if recommendation := RECOMMENDATIONS.get(system.preset):

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import os
+import select
+import socket
+import socketserver
 import subprocess
 import sys
+import threading
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
+from paho.mqtt.publish import single
 
 from stream_jobs.kafka_client.kafka_python import KafkaProducer
 from tests.e2e.mappings import test_mapping_kafka
@@ -32,7 +37,7 @@ def test_restarted_mapping_asks_aiospb_for_births_and_follows_its_new_aliases(
 ) -> None:
     requires("aiospb")
     process = mapping(tmp_path, mosquitto.url, embedded_log)
-    (tmp_path / "edgewater.toml").write_text('[[mappings]]\nname = "plant"\nformat = "sparkplug"\nrebirth = true\n')
+    (tmp_path / "edgewater.toml").write_text('[[mappings]]\nname = "plant"\nformat = "sparkplug"\n')
 
     def wait_for(rows: int, what: str) -> None:
         until(lambda: status(process).get("durable_rows") == rows, what=f"{what}\n{process.tail()}")
@@ -63,6 +68,51 @@ def test_restarted_mapping_asks_aiospb_for_births_and_follows_its_new_aliases(
         **{("pump", "offset", value): 1 for value in (-1, -3)},
     }
     assert letters == ["spBv1.0/plant/DDATA/gateway/pump"]
+
+
+class StrictBroker(socketserver.BaseRequestHandler):
+    """Relays a client to Mosquitto, and closes its connection if it publishes a command, as AWS IoT Core would."""
+
+    def handle(self) -> None:
+        with socket.create_connection(self.server.upstream) as upstream, suppress(ConnectionError):
+            while True:
+                source = select.select([self.request, upstream], [], [])[0][0]
+                data = source.recv(65536)
+                if source is self.request and b"/NCMD/" in data:
+                    self.server.denials += 1
+                    return
+                if not data:
+                    return
+                (upstream if source is self.request else self.request).sendall(data)
+
+
+def test_mapping_stops_asking_a_broker_that_disconnects_it_and_goes_on_storing(
+    mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path
+) -> None:
+    def send(topic: str, seq: int, **metric: object) -> None:
+        payload = encode_payload(seq, encode_metric(alias=1, int_value=seq, **metric))
+        single(f"spBv1.0/plant/{topic}", payload, qos=1, hostname=mosquitto.host, port=mosquitto.port)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), StrictBroker) as relay, ExitStack() as cleanup:
+        relay.upstream, relay.denials = (mosquitto.host, mosquitto.port), 0
+        threading.Thread(target=relay.serve_forever, args=(0.05,), daemon=True).start()
+        cleanup.callback(relay.shutdown)
+        process = mapping(tmp_path, f"mqtt://127.0.0.1:{relay.server_address[1]}", embedded_log)
+        (tmp_path / "edgewater.toml").write_text('[[mappings]]\nname = "plant"\nformat = "sparkplug"\n')
+        cleanup.enter_context(process)
+        ready(process)
+
+        for connects in (2, 3):
+            send(f"NDATA/node-{connects}", 9)
+            until(lambda count=connects: status(process)["mqtt_connects"] >= count, what="the next connection")
+        send("NBIRTH/working", 0, name="flow", datatype=3)
+        send("NDATA/unknown", 9)
+        send("NDATA/working", 1)
+        until(lambda: status(process)["durable_rows"] == 3, what=f"the rows\n{process.tail()}")
+
+        assert (relay.denials, status(process)["mqtt_connects"]) == (2, 3)
+        assert "so the mapping stops asking" in str(status(process))
+        assert process.terminate() == 0
 
 
 @pytest.mark.extended

@@ -178,9 +178,9 @@ def test_least_recently_seen_node_is_forgotten_at_the_memory_limit(monkeypatch):
         read_values(decoder, f"{NDATA}0", encode_payload(1, MINUS_TWO))
 
 
-@pytest.mark.parametrize(("rebirth", "expected_s"), [("true", [0, 5, 15, 35]), ("false", [])])
-def test_reconnect_forgets_aliases_and_births_are_requested_with_backoff_if_allowed(rebirth, expected_s):
-    clock, mapping = ManualClock(), make_decoder(f"{SPARKPLUG}rebirth = {rebirth}").mapping
+@pytest.mark.parametrize(("keys", "expected_s"), [("", [0, 5, 15, 35]), ("rebirth = false", [])])
+def test_reconnect_forgets_aliases_and_births_are_requested_with_backoff_if_allowed(keys, expected_s):
+    clock, mapping = ManualClock(), make_decoder(SPARKPLUG + keys).mapping
     handler = MappingMessageHandler(mapping, 65536, clock, print, DeadLetterEncoder(clock, print), print)
     handler.handle(NBIRTH, encode_payload(0, FLOW), RECEIVED_US)
     session = BrokerSession(handler, "mqtt://127.0.0.1:1", MappingSettings(), print, print)
@@ -195,3 +195,26 @@ def test_reconnect_forgets_aliases_and_births_are_requested_with_backoff_if_allo
             requests.append((second, request[0]))
         clock.advance(1)
     assert requests == [(second, "spBv1.0/g/NCMD/n") for second in expected_s]
+
+
+@pytest.mark.parametrize(("fault", "expected"), [("no answer", 10), ("undeclared alias", 10), ("reconnects", 60)])
+def test_slow_node_is_asked_less_and_less_often_unless_the_requests_help(fault, expected):
+    clock = ManualClock()
+    mapping = make_decoder(SPARKPLUG).mapping
+    handler = MappingMessageHandler(mapping, 65536, clock, print, DeadLetterEncoder(clock, print), print)
+    needs_birth = encode_metric(alias=99, int_value=1) if fault == "undeclared alias" else MINUS_TWO
+    requests = 0
+    seq = 0
+    for _ in range(60):
+        if fault == "reconnects":
+            handler.on_connect()
+        seq += 1
+        handler.handle(NDATA, encode_payload(seq, needs_birth), RECEIVED_US)
+        if handler.take_rebirth_request():
+            requests += 1
+            if fault != "no answer":
+                handler.handle(NBIRTH, encode_payload(0, FLOW), RECEIVED_US)
+                assert handler.handle(NDATA, encode_payload(1, MINUS_TWO), RECEIVED_US)[0]
+                seq = 1
+        clock.advance(60)
+    assert requests == expected
