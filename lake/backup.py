@@ -151,7 +151,7 @@ class PinnedLake:
             warn(f"{earlier.folder / path} is damaged or missing; copying it from the lake again")
         elif self._has_changed(path, expected):
             if self._storage.size(path) is not None or self._is_live(path):
-                warn(f"{source} is damaged or missing; give the new backup to `edgewater lake repair --backup`")
+                warn(f"{source} is damaged or missing; `edgewater lake repair` takes it from the new backup")
             if _link(earlier.folder / path, target / path):
                 return expected, True
             copy_file(earlier.folder / path, target / path)

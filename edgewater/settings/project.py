@@ -29,6 +29,7 @@ from .toml_table import TomlTable
 
 __all__ = [
     "DATA_DIRECTORY",
+    "FILE_KEYS",
     "FOLDER_VARIABLE",
     "LAKE_VARIABLE",
     "SETTINGS_FILE",
@@ -50,8 +51,8 @@ FOLDER_VARIABLE = "EDGEWATER_PROJECT"
 """Names the folder to look in if the current one has no project. If it is set but empty, no project is looked for."""
 LAKE_VARIABLE = "EDGEWATER_WORKER__LAKE"
 ZONE_VARIABLE = "EDGEWATER_PROJECT__TIMEZONE"
-_FILE_KEYS = ("files", "functions", "jobs")
-_KEYS = (*_FILE_KEYS, "timezone")
+FILE_KEYS = ("files", "functions", "jobs")
+_KEYS = (*FILE_KEYS, "timezone")
 _TABLE_HEADER = re.compile(rb"^(?:\xef\xbb\xbf)?[ \t]*\[+[ \t]*project[ \t]*\]", re.MULTILINE)
 
 
@@ -124,7 +125,7 @@ def read_project_files(file: Path | None) -> list[ProjectFile]:
     table = TomlTable(document, document.tables.get("project", {}), _KEYS, "project")
 
     entries: dict[tuple[str, str], ProjectFile] = {}
-    for key in _FILE_KEYS:
+    for key in FILE_KEYS:
         names = table.texts(key)
         key_location = table.location(key) if names else ""
         for name in names:

@@ -1,9 +1,11 @@
 """Back up a stack's directory while it runs, and delete its older backups.
 
-A backup is a folder like the stack's own, plus a manifest. The parts are copied in the order in which rows flow, so
-that a row which has left one part is in the next: the devices' spools, then the message log, then the tables. The
-tables are those of the moment before the log was copied, so the worker finds its position in the log, and rows that
-are in neither come from the spools. `journals.py` deals with the messages of sensors, which have no spool.
+A backup is a folder like the stack's own, plus the project's files (`project.py`) and a manifest.
+
+The parts are copied in the order in which rows flow, so that a row which has left one part is in the next: the devices'
+spools, then the message log, then the tables. The tables are those of the moment before the log was copied, so the
+worker finds its position in the log, and rows that are in neither come from the spools. `journals.py` deals with the
+messages of sensors, which have no spool.
 
 Guarantees: a backup gets its name only when it is complete, checked and synced. The tables' data files are hard links
 to those of the previous backup where these still match their checksums.
@@ -11,6 +13,7 @@ to those of the previous backup where these still match their checksums.
 
 from __future__ import annotations
 
+import os
 import shutil
 import sqlite3
 import time
@@ -39,6 +42,7 @@ from edgewater_server.stack_files.manifest import (
 )
 from lake.backup import CopiedFiles, EarlierCopy, FileGoneError, find_damage
 from lake.commits import open_commits
+from lake.repair.newest_backup import BackupRecord, record_backup
 from lake.user_transactions.commit import commit_pending_rows
 from stream_jobs.worker.positions.removed_steps import list_jobs_without_steps
 
@@ -52,6 +56,7 @@ from .folder import (
     working_folder,
 )
 from .journals import copy_journals, is_journal_or_outbox
+from .project import OUTSIDE_FOLDER, PROJECT_FOLDER, copy_project
 
 __all__ = ["NewBackup", "back_up", "delete_older_backups"]
 
@@ -68,6 +73,8 @@ _EXCLUDED_NAMES = frozenset(
         "alarms.lock",
         "lost+found",
         BEFORE_MIGRATION,
+        OUTSIDE_FOLDER,
+        PROJECT_FOLDER,
         MANIFEST,
         IGNORE_FILE,
     }
@@ -104,17 +111,28 @@ def back_up(directory: Path, lake: str, folder: Path, warn: Callable[[str], None
     try:
         make_folder(folder)
         with working_folder(folder, stack) as partial:
-            return _write_backup(stack, partial, folder, warn)
+            backup = _write_backup(stack, directory, partial, folder, warn)
     except (OSError, sqlite3.Error) as error:
         raise StopError(f"no backup was made in {folder}: {error}; fix that and run the backup again") from error
 
+    try:
+        record = BackupRecord(os.path.abspath(backup.path), stack.lake_id, stack.stack_id, backup.sequence)
+        record_backup(directory, record)
+    except OSError as error:
+        warn(f"the backup cannot be recorded in {directory}: {error.strerror}; name it with --backup in a repair")
+    return backup
 
-def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Callable[[str], None]) -> NewBackup:
+
+def _write_backup(
+    stack: StackIdentity, directory: Path, partial: Path, folder: Path, warn: Callable[[str], None]
+) -> NewBackup:
+    """`directory` is the stack's as it was named. If it is a link, the project is beside that link."""
     started_at = time.time()
     sequence, earlier = _find_previous(folder, stack)
     with open_replacement(partial / IGNORE_FILE, Sync.FILE) as file:
         file.write(IGNORE_EVERYTHING)
     _copy_own_files(stack.directory, partial)
+    settings = copy_project(directory, partial, warn)
     transaction, copied = _copy_tables_and_log(stack, partial, earlier, warn)
     folders, files = list_contents(partial, {f"lake/{path}": checksum for path, checksum in copied.checksums.items()})
     for path in folders:
@@ -133,6 +151,7 @@ def _write_backup(stack: StackIdentity, partial: Path, folder: Path, warn: Calla
         host=stack.host,
         directory=str(stack.directory),
         sequence=sequence,
+        settings=settings,
         folders=folders,
         files=files,
     )

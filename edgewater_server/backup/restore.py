@@ -5,7 +5,7 @@ files are written to a folder inside it (`RESTORING`) and then moved up. While t
 refuse the directory, and another restore removes what the interrupted one has left.
 
 The tables of a cluster's backup are left out if its bucket still has the lake, unless the settings no longer name
-that bucket (`surviving_lake.py`).
+that bucket (`surviving_lake.py`). So the project's files are restored first (`project.py`).
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ from edgewater_server.controller.store import mark_restored
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack_files.data_directory import RESTORING, DirectoryLock
 from edgewater_server.stack_files.data_folder import ignore_data_in_git, list_spool_epochs
-from edgewater_server.stack_files.manifest import FileEntry, Manifest, read_manifest, verify_backup
+from edgewater_server.stack_files.manifest import FileEntry, Manifest, verify_backup
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
+from lake.repair.newest_backup import BackupRecord, record_backup
 from lake.stores.object_store_url import is_url
 from lake.stores.paths import CHECKPOINTS, IDENTITY, TABLES
 from lake.stores.storage import Storage
@@ -40,6 +41,7 @@ from lake.user_transactions.commit import publish_all
 from stream_jobs.cluster.generation import REPLACED_FILE, claim_generation
 
 from .folder import IGNORE_EVERYTHING, is_backup
+from .project import OUTSIDE_FOLDER, PROJECT_FOLDER, restore_project
 from .surviving_lake import drop_stored_messages, find_surviving_lake, has_left_bucket
 
 __all__ = ["CONTROLLER_FOLDER", "Restored", "restore", "upload_lake"]
@@ -61,23 +63,30 @@ class Restored:
     """Whether the tables are in the directory because its settings no longer name the backup's bucket."""
 
 
-def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None]) -> Restored:
+def restore(
+    backup: Path, directory: Path, lake: str, report: Callable[[str], None], warn: Callable[[str], None]
+) -> Restored:
     """Verify `backup`, then restore it into `directory`. If `lake` is not empty, the tables go to that URL.
 
+    `report` is told what becomes of the project's files.
+
     Raises:
-        StopError: the backup is damaged, a target is not empty, or writing fails. The targets are left as they were.
+        StopError: the backup is damaged, a target is not empty, or writing fails. The directory and the bucket are
+            left as they were, but the project keeps the files that it has got.
     """
     _check_directory(backup, directory)
-    manifest = read_manifest(backup)
+    verified = verify_backup(backup)
+    for note in verified.notes:
+        warn(note)
+    manifest = verified.manifest
+    restore_project(backup, manifest, directory, report)
+
     has_left = not lake and has_left_bucket(manifest, directory)
     surviving_lake = "" if has_left else find_surviving_lake(backup, manifest, lake)
     storage = open_storage(lake) if lake and not surviving_lake else None
     if storage is not None:
         _check_storage(storage, lake)
-    verified = verify_backup(backup)
-    for note in verified.notes:
-        warn(note)
-    manifest = verified.manifest
+
     try:
         with _restoring(backup, directory, manifest.folders["."]) as staging:
             _copy_files(backup, manifest, staging, with_lake=not (lake or surviving_lake))
@@ -97,6 +106,7 @@ def restore(backup: Path, directory: Path, lake: str, warn: Callable[[str], None
                 drop_stored_messages(staging, surviving_lake, manifest.at, warn)
             else:
                 _record_gap(lake or str(staging / "lake"), manifest)
+            record_backup(staging, BackupRecord(os.path.abspath(backup), manifest.lake_id))
             _move_up(staging, directory)
     except OSError as error:
         raise StopError(f"{directory} was not restored: {error}; fix that and run the restore again") from error
@@ -205,8 +215,12 @@ def _undo_restore(directory: Path) -> None:
 
 
 def _copy_files(backup: Path, manifest: Manifest, target: Path, *, with_lake: bool) -> None:
+    left_out = {".", PROJECT_FOLDER, OUTSIDE_FOLDER}
+    if not with_lake:
+        left_out.add("lake")
+
     def is_restored(path: str) -> bool:
-        return path != "." and (with_lake or path.partition("/")[0] != "lake")
+        return path.partition("/")[0] not in left_out
 
     folders = sorted(filter(is_restored, manifest.folders))
     (target / "run").mkdir(parents=True)  # other commands recognize a stack by it

@@ -56,7 +56,7 @@ def find_surviving_lake(backup: Path, manifest: Manifest, target: str) -> str:
             last_record = commits.coordinator.read_state(lambda log_state: log_state.number)
     except EdgewaterError as error:
         raise StopError(
-            f"nothing was restored, because it is unknown whether {location} still has the cluster's lake: {error}. "
+            f"no data was restored, because it is unknown whether {location} still has the cluster's lake: {error}. "
             f"Fix that and run the restore again; {advice}"
         ) from error
 

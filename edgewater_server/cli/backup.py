@@ -7,7 +7,7 @@ import sys
 import time
 from pathlib import Path
 
-from edgewater.errors import StopError
+from edgewater.errors import SettingsError, StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.system.error_messages import make_printable
 from edgewater.text.plurals import count_of
@@ -59,7 +59,8 @@ def add_backup_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater backup` to its parser."""
     parser.description = (
         "Copies the stack's folder into a new one in FOLDER, consistently, while `edgewater up` runs: tables, the "
-        "message log, devices' spools, certificates, ports. A manifest records the size and checksum of every file. "
+        "message log, devices' spools, certificates, ports. It adds the settings, functions and jobs that last "
+        "worked, without their env: and file: secrets. A manifest records the size and checksum of every file. "
         "Table files that are intact in the previous backup are hard-linked and take no additional space."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
@@ -79,8 +80,10 @@ def add_backup_command(parser: argparse.ArgumentParser) -> None:
 def add_restore_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater restore` to its parser."""
     parser.description = (
-        "Verifies a backup, then makes a stack's directory from it; `edgewater up` continues from there. The backup is "
-        "not changed. Backups of older releases can be restored, but not those of newer ones."
+        "Verifies a backup, then makes a stack's directory from it; `edgewater up` continues from there. A project "
+        "without a settings file also gets the backup's settings, functions and jobs; no file is overwritten. "
+        "The backup is not changed. "
+        "Backups of older releases can be restored, but not those of newer ones."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _RESTORE_EXAMPLES
@@ -99,6 +102,10 @@ def _count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
     return int(text)
+
+
+def _print(text: str) -> None:
+    print(make_printable(text))
 
 
 def _warn(text: str) -> None:
@@ -165,6 +172,20 @@ def _reject_folder_of_backups(path: Path) -> None:
         raise StopError(f"{path} is a folder of backups, so name one of them; the newest in it is {backups[-1]}")
 
 
+def _find_other_local_lake(directory: Path) -> str | None:
+    """Return the folder that the settings name as the lake, unless it is the one in `directory`."""
+    from edgewater.settings.project import find_settings_file, read_lake_setting
+    from lake.stores.object_store_url import is_url
+
+    try:
+        lake = read_lake_setting(find_settings_file(None, directory))
+    except SettingsError:
+        return None  # `up` reports the mistake.
+    if lake is None or is_url(lake) or Path(lake).resolve() == (directory / "lake").resolve():
+        return None
+    return lake
+
+
 def _restore(arguments: argparse.Namespace) -> int:
     from edgewater_server.backup.restore import CONTROLLER_FOLDER, restore
     from lake.stores.object_store_url import is_url
@@ -173,7 +194,7 @@ def _restore(arguments: argparse.Namespace) -> int:
     from stream_jobs.cluster.hosts import read_cluster
 
     _reject_folder_of_backups(arguments.backup)
-    restored = restore(arguments.backup, arguments.dir, arguments.lake, _warn)
+    restored = restore(arguments.backup, arguments.dir, arguments.lake, _print, _warn)
     manifest = restored.manifest
     cluster = read_cluster(arguments.dir)
     is_cluster = cluster is not None
@@ -217,6 +238,8 @@ def _restore(arguments: argparse.Namespace) -> int:
             print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake from the settings")
             if may_have_hosts:
                 print(f"if hosts have joined since and {manifest.lake} is intact, delete that folder instead")
+        elif other_lake := _find_other_local_lake(arguments.dir):
+            print(f"the tables are now in {arguments.dir / 'lake'}: remove [worker] lake = {other_lake!r}")
         paragraphs = [_LOSSES, _TO_REPEAT, _TO_REPEAT_FOR_TABLES]
         if any(path.startswith(f"lake/{table_folder(CONTROLS)}/") for path in manifest.files):
             paragraphs.insert(1, _PAUSED_CONTROLS)

@@ -10,6 +10,7 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.error_messages import make_printable
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT, DirectoryLock
+from lake.cli.repair import add_backup_options, choose_backup, run_repair
 
 __all__ = ["add_repair_command"]
 
@@ -25,16 +26,15 @@ def add_repair_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater repair` to its parser."""
     parser.description = (
         "Checks the lake, the embedded log and the other files of a stopped server. It repairs what it can without "
-        "loss or from a backup, and says what the rest would cost. Damaged bytes are set aside, never deleted. "
-        "Exit status: 0 if no damage remains, otherwise 1."
+        "loss or from the newest backup, and says what the rest would cost. Damaged bytes are set aside, never "
+        "deleted. Exit status: 0 if no damage remains, otherwise 1."
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.epilog = _EXAMPLES
     parser.add_argument(
         "--dir", type=Path, default=DIRECTORY_DEFAULT, help="the stack's directory (default: %(default)s)"
     )
-    parser.add_argument("--backup", type=Path, metavar="COPY", help="a folder that `edgewater backup` has made")
-    parser.add_argument("--yes", action="store_true", help="give up what cannot be restored")
+    add_backup_options(parser)
     parser.add_argument(
         "--log", type=Path, metavar="DIR", help="the embedded log, if it is not in the stack's directory"
     )
@@ -48,7 +48,7 @@ def _print(text: str) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     from edgewater_server.repair.data_folder import FolderRepair
-    from lake.cli.repair import run_repair
+    from edgewater_server.stack_files.manifest import verify_backup
     from lake.stores.object_store_url import is_url
 
     directory: Path = arguments.dir
@@ -57,13 +57,15 @@ def _run(arguments: argparse.Namespace) -> int:
     lake = arguments.lake or _locate_lake(directory)
 
     with closing(DirectoryLock(directory)):
+        backup = choose_backup(arguments, directory, lake, verify_backup)
         # The lake comes first, because the repair of the log reads the workers' positions.
         has_lake = is_url(lake) or os.path.exists(lake)
-        has_damage = has_lake and run_repair(lake, arguments.backup, is_confirmed=arguments.yes)
-        has_damage |= FolderRepair(directory, lake, arguments.backup, _print, is_confirmed=arguments.yes).run(log)
+        has_damage = has_lake and run_repair(lake, backup, is_confirmed=arguments.yes)
+        has_damage |= FolderRepair(directory, lake, backup, _print, is_confirmed=arguments.yes).run(log)
 
     if has_damage:
-        print("damage remains: add --backup COPY to restore from a backup, or --yes to give up what is listed above")
+        source = "another backup" if backup else "a backup"
+        print(f"damage remains: add --backup COPY to restore from {source}, or --yes to give up what is listed above")
         return 1
     print(f"no damage remains in {directory}")
     return 0

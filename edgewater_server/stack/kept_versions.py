@@ -1,4 +1,4 @@
-"""Keep the last good versions of the user's files between runs of `up`, for `up --unattended`.
+"""Keep the last good versions of the user's files between runs of `up`, for `up --unattended` and for backups.
 
 Guarantees: all versions are in one file, which is replaced atomically, synced, and readable only by its owner. A file
 that is damaged or has a newer format counts as missing. See docs/internals/last-good.md for the format.
@@ -60,6 +60,14 @@ class KeptVersions:
     def get(self, program: Program) -> Version | None:
         entry = self._find(program)
         return None if entry is None else _decode_version(entry, program.path.parent)
+
+    def list_versions(self) -> dict[Program, Version]:
+        """Return all versions. The programs have absolute paths."""
+        versions = {}
+        for entry in self._entries:
+            path = Path(os.fsdecode(entry.path))
+            versions[Program(entry.kind, path)] = _decode_version(entry, path.parent)
+        return versions
 
     def replace(self, versions: Mapping[Program, Version | None]) -> None:
         """Keep only these files. For None, the version that is already kept stays. Raise OSError on failure."""

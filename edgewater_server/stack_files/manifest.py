@@ -25,6 +25,7 @@ from edgewater.system.files.durable_copies import Checksum, check_database, comp
 from edgewater_server.log_server.backup import DATABASES
 from lake.backup import find_damage
 from lake.commits import open_commits
+from lake.repair.newest_backup import MANIFEST
 
 __all__ = [
     "FORMAT",
@@ -40,7 +41,6 @@ __all__ = [
     "write_manifest",
 ]
 
-MANIFEST = "backup.json"
 FORMAT = "edgewater-backup"
 VERSION = 2
 _PROBLEMS_SHOWN = 10
@@ -76,6 +76,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     directory: str = ""
     sequence: int = 0
     """Orders the backups of a lake within one folder, whatever the clock said."""
+    settings: str = ""
+    """The path of the settings file within the project's folder, if the backup has one."""
     folders: dict[str, _Mode] = {}
     """The modes by relative path. The stack's directory itself is "."."""
     files: dict[str, FileEntry] = {}

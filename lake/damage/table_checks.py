@@ -37,7 +37,7 @@ __all__ = [
 NAMES_MAX = 3
 
 REBUILD_ADVICE = "`edgewater lake repair` rebuilds it"
-RESTORE_ADVICE = "`edgewater lake repair` takes such files from a backup (--backup COPY), or gives them up (--yes)"
+RESTORE_ADVICE = "`edgewater lake repair` takes such files from the newest backup, or gives them up (--yes)"
 
 
 @dataclass(frozen=True, slots=True)

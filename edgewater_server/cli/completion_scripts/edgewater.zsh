@@ -1772,7 +1772,8 @@ _shtab_edgewater_lake_repair_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--debug[show tracebacks and debug logging]"
   "--dir[the lake, or the directory of \`edgewater up\` that has it, or s3\:\/\/bucket\/prefix\; default\: the lake of a running \`up\`, else \[worker\] lake, else edgewater-data]:dir:_files -/"
-  "--backup[a folder that \`edgewater backup\` has made]:backup:"
+  "--backup[a folder that \`edgewater backup\` has made (default\: the newest)]:backup:"
+  "--no-backup[use no backup, as when the newest one is lost]"
   "--yes[give up what cannot be restored]"
 )
 
@@ -2091,7 +2092,8 @@ _shtab_edgewater_repair_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--debug[show tracebacks and debug logging]"
   "--dir[the stack\'s directory (default\: edgewater-data)]:dir:_files -/"
-  "--backup[a folder that \`edgewater backup\` has made]:backup:"
+  "--backup[a folder that \`edgewater backup\` has made (default\: the newest)]:backup:"
+  "--no-backup[use no backup, as when the newest one is lost]"
   "--yes[give up what cannot be restored]"
   "--log[the embedded log, if it is not in the stack\'s directory]:log:_files -/"
   "--lake[the lake, if it is not in the stack\'s directory]:lake:"

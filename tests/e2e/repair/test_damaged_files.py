@@ -243,10 +243,10 @@ def test_repair_gives_up_no_file_without_confirmation(fleet: Fleet, capsys: pyte
     assert "authority.sqlite is damaged" in fleet.run("up", "--mqtt-port", "0", "--http-port", "0", status=1)
     assert "edgewater repair" in fleet.run("status", status=1)
 
-    assert repair(fleet) == 1
+    assert repair(fleet, "--no-backup") == 1
     assert "must be enrolled again" in capsys.readouterr().out
     assert authority.exists()
-    assert repair(fleet, "--yes") == 0
+    assert repair(fleet, "--yes", "--no-backup") == 0
     assert [path.read_bytes() for path in fleet.data_dir.glob("damaged/*/*")] == [damaged_content]
 
 
@@ -267,9 +267,9 @@ def test_stack_works_after_a_repair_of_all_other_files(fleet: Fleet, damage: Dam
         damage(path)
 
     if has_backup:
-        fleet.run("repair", "--backup", get_backup(fleet))
+        fleet.run("repair")
     else:
-        fleet.run("repair", "--yes")
+        fleet.run("repair", "--yes", "--no-backup")
         set_password(fleet.data_dir, "anna", PASSWORD)
 
     with run_stack(fleet) as stack:

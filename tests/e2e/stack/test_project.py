@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import time
 from contextlib import contextmanager
@@ -182,3 +183,28 @@ def test_edited_project_moves_to_another_host_with_its_devices_rules_and_dashboa
     rack.run("dashboards", "export")
     (rack.folder / ".gitignore").write_text("/alarms.jsonl\n__pycache__/\n")  # The data folder must not need it.
     assert git(rack.folder, "status", "--porcelain") == " M .gitignore\n"
+
+
+def test_lost_site_runs_its_function_job_and_alarm_again_from_the_backup_alone(tmp_path):
+    old = Project(tmp_path / "old", "hub")
+    old.folder.mkdir()
+    old.run("init")
+    old.append("calibration.py", "OFFSET = 15\n")
+    old.edit("boiler.py", "@every(10, timeout=5)", "import calibration\n@every(0.2)")
+    old.edit("boiler.py", "21.5", "calibration.OFFSET + (80 if __import__('os').path.exists('fire') else 0)")
+    with old.running():
+        old.wait_for("SELECT value FROM latest WHERE name = 'temperature'", [15])
+        old.run("backup", tmp_path / "backups")
+    shutil.rmtree(old.folder)
+
+    new = Project(tmp_path / "new", "spare")
+    new.folder.mkdir()
+    output = new.run("restore", *(tmp_path / "backups").iterdir())
+    assert "boiler.py, calibration.py, heat.py, edgewater.toml" in output
+
+    (new.folder / "fire").touch()
+    since_restore = f"epoch(ts) > {time.time()}"
+    with new.running():
+        new.wait_for("SELECT value FROM readings WHERE name = 'temperature'", [15, 95])
+        new.wait_for(f'SELECT "limit" FROM heat WHERE {since_restore}', [90])
+        until(lambda: new.list_fired_rules() == {("too hot", "hub")}, what="the alarm")

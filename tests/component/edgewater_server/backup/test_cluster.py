@@ -195,6 +195,18 @@ def test_newest_backup_of_a_stopped_cluster_is_restored_beside_its_lake(run: Com
     assert not Path("new/lake").exists()
 
 
+@pytest.mark.parametrize("names_bucket", [True, False])
+def test_restored_settings_decide_about_the_bucket(run: Command, lake: str, names_bucket: bool) -> None:
+    Path("edgewater.toml").write_text("[project]\n" + (f"[worker]\nlake = '{lake}'\n" if names_bucket else ""))
+    backup = back_up(run, "--dir", DATA)
+    DATA.rename("old-data")
+    Path("edgewater.toml").unlink()
+
+    run("restore", backup)
+
+    assert (DATA / "lake").exists() != names_bucket
+
+
 @pytest.mark.parametrize("named_in", ["nowhere", "file", "environment", "unreadable file"])
 def test_tables_are_restored_beside_a_surviving_lake_only_if_the_project_has_left_it(
     run: Command, lake: str, monkeypatch: pytest.MonkeyPatch, named_in: str
