@@ -15,6 +15,7 @@ from pathlib import Path
 from edge_agent.functions.function_config import STATE_FOLDER
 from edge_agent.settings import AgentSettings
 from edge_agent.spool.inspection import read_spool
+from edge_agent.spool.recovery import RECOVERED_NAME
 from edge_agent.spool_file import FILE_NAME, LOCK_NAME
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
@@ -83,9 +84,8 @@ def restart_agent(layout: InstallLayout) -> None:
 
 def count_unsent(spool: Path) -> tuple[int, int]:
     """Return the number of batches and rows that exist only on this device."""
-    if not (spool / FILE_NAME).is_file():
-        return 0, 0
-    epochs = read_spool(spool).epochs
+    folders = [folder for folder in (spool, spool / RECOVERED_NAME) if (folder / FILE_NAME).is_file()]
+    epochs = [epoch for folder in folders for epoch in read_spool(folder).epochs]
     return sum(epoch.batches for epoch in epochs), sum(epoch.rows for epoch in epochs)
 
 

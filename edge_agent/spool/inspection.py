@@ -143,7 +143,10 @@ def _open_snapshot(file: Path) -> Iterator[sqlite3.Connection | None]:
                 )
             yield database
     except sqlite3.Error as error:
-        raise StopError(f"spool {file} cannot be read: {error}; try again, or check its disk") from None
+        advice = "try again, or check its disk"
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_BUSY:
+            advice = "an agent locks it while it sends the backlog of a full disk; free space there, or try again later"
+        raise StopError(f"spool {file} cannot be read: {error}; {advice}") from None
 
 
 def read_properties(path: Path, prefix: str) -> dict[str, str]:

@@ -167,6 +167,21 @@ def test_backlog_is_sent_from_a_card_without_any_room(device, bridge) -> None:
     assert len(bridge.closed) == 2
 
 
+def test_single_run_on_a_full_card_succeeds_only_if_the_backlog_is_delivered(device, bridge) -> None:
+    (device.spool / "spool.sqlite.reserve").unlink()
+    (device.card.parent / "counting.py").write_text(COUNTING.replace("return {", "_ = {"))
+    device.command.append("--once")
+    with full_disk(device.card):
+        device.begin("refused")
+        assert device.wait() == 3
+
+        bridge.rows_max = sys.maxsize
+        device.command += ["--drain-timeout-s", "60"]
+        device.begin("delivered")
+        assert device.wait() == 0
+    assert read_numbers(bridge) == {"card": list(range(device.accepted["card"]))}
+
+
 @pytest.mark.parametrize("point", ["agent.adopt.before_commit", "agent.adopt.after_commit"])
 def test_rows_from_memory_arrive_once_after_a_kill_during_the_copy(device, bridge, point: str) -> None:
     with read_only_disk(device.card):

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from edge_agent.install.uninstall import count_unsent
 from edge_agent.settings import AgentSettings
 from edge_agent.spool import recovery
 from edge_agent.spool.errors import DiskFault, SpoolDamagedError, SpoolDiskError, SpoolLockedError, SpoolWriteError
@@ -338,6 +339,8 @@ def test_sound_spool_that_cannot_be_adopted_yet_outlasts_a_short_disk(device, mo
             fail_reads(patch, DAMAGED_NAME)
         assert report in device.run(4)
         expire_damaged_copy(device.folder)
+    if fault == "no room":
+        assert count_unsent(device.folder)[0] == 20
 
     assert device.run(5) == ""
     assert device.arrived == [1, 2, 3, 4, *range(100, 120), 5]
