@@ -6,7 +6,7 @@ The spools of `import` and `replay` hold their progress, so they are not opened 
     spool.sqlite.loss      The text to report. Its modification time is the last use of the spool before the loss.
     spool.sqlite.damaged   The database that was set aside, with its write-ahead log if it had one. It is checked
                            once more, and made read-only if it is corrupt.
-    recovered/             That database if it is sound, until the spool has adopted its rows (`stand_in.py`).
+    spool.sqlite.recovered A folder for that database if it is sound, until the spool has adopted it (`stand_in.py`).
 
 Guarantees: a spool is set aside only if it has stopped the agent, the disk can read all of it, and SQLite agrees that
 it is corrupt. So neither a bug nor a read error empties a spool. Nothing is sent from a corrupt file, so no row is
@@ -64,7 +64,7 @@ __all__ = [
 
 DAMAGED_NAME = f"{FILE_NAME}.damaged"
 LOSS_NAME = f"{FILE_NAME}.loss"
-RECOVERED_NAME = "recovered"
+RECOVERED_NAME = f"{FILE_NAME}.recovered"
 KEPT_S = 30 * 24 * 3600
 REPORTED_S = 24 * 3600
 _SUSPECT_NAME = f"{FILE_NAME}.suspect"
