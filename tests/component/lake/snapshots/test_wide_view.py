@@ -16,6 +16,7 @@ from edgewater.errors import RejectError
 from edgewater.protocol.names import EPOCH_MAX
 from lake.derived.planner import plan_in_snapshot
 from lake.query.caches import distinct_values
+from lake.snapshot import unwrap_snapshot
 from lake.snapshots.wide_view import wide_columns, wide_sql
 from lake.tables.schema import READINGS, READINGS_TEXT
 from lake.views import wide_range
@@ -96,7 +97,7 @@ def test_device_with_too_many_names_keeps_its_rows_and_does_not_affect_others(cr
 def test_any_of_too_many_names_can_be_selected_by_name(crowded: lake.Snapshot) -> None:
     sql = 'SELECT max(N1999) AS n, max("mode") AS mode FROM wide'
     assert crowded.query(sql).dicts() == [{"n": 1999, "mode": "eco"}]
-    plan = plan_in_snapshot(crowded, "result", "SELECT device, ts, n7 + temp AS total FROM wide")
+    plan = plan_in_snapshot(unwrap_snapshot(crowded), "result", "SELECT device, ts, n7 + temp AS total FROM wide")
     assert {column.name for column in plan.readings} >= {"n7", "temp"}
 
 
