@@ -164,14 +164,11 @@ def _replace_file(here: lake.Lake) -> Path:
 
 
 def test_views_follow_each_snapshot_on_one_instance(here: lake.Lake, made: list[str]) -> None:
-    snapshots = [here.snapshot()]
+    snapshots = [unwrap_snapshot(here.snapshot())]
     here.commit({"readings": readings(5, seq=2)})
-    snapshots.append(here.snapshot())
+    snapshots.append(unwrap_snapshot(here.snapshot()))
     for index, rows, select in ((0, 10, "FROM readings"), (1, 15, "FROM readings"), (1, 3, "FROM readings LIMIT 3")):
-        relations = [
-            unwrap_snapshot(snapshots[index]).relation("readings"),
-            Relation("part", (), None, select=select, job="job"),
-        ]
+        relations = [snapshots[index].relation("readings"), Relation("part", (), None, select=select, job="job")]
         assert len(run_query(relations, "FROM part", keep=True)) == rows
     assert len(run_query([snapshots[0].relation("readings"), relations[1]], "FROM readings", keep=True)) == 10
     assert made.count("duckdb") == 1
