@@ -16,6 +16,7 @@ _OWN_ENTRIES = (
     "hostname",
     "identity/",
     KEEPALIVE_FILE,
+    "recent-*",
     RESTORED_FILE,
     "spool.lock",
     "spool.sqlite*",

@@ -155,6 +155,7 @@ class StatusReporter:
             rows_dropped=counts.dropped_rows,
             batches_damaged=counts.damaged_batches,
             rows_damaged=counts.damaged_rows,
+            rows_held=self._sender.intake.held_rows,
             spool_batches=spool.batches,
             spool_bytes=spool.bytes,
             spool_bytes_max=self._settings.spool_bytes_max,
@@ -168,7 +169,7 @@ class StatusReporter:
             last_error=sender.last_error,
             fallbacks=self._list_fallbacks(),
             stalled=self._sender.delivery.stalled,
-            function_rows_lost=self._supervisor.losses.rows,
+            function_rows_lost=self._supervisor.losses.rows + self._sender.intake.lost_rows,
             function_messages_lost=self._supervisor.losses.messages,
             functions=self._supervisor.describe_functions(),
             notices=[

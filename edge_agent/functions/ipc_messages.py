@@ -2,7 +2,7 @@
 
 A frame is a 4-byte little-endian length followed by a msgpack array whose first element is the message's tag.
 
-    agent -> function   Load, BatchAck, TopicInput, StreamInput, ImmediateStreams, FlushInterval, CallOnce, Listen,
+    agent -> function   Load, BatchAck, TopicInput, StreamInput, ImmediateStreams, CallOnce, Listen,
     Call (from a gateway), Stop
     function -> agent   Loaded, FunctionBatch, RowsCopy, InputAck, FunctionFailure, ValueWarning, CounterReport (about
     once a second), CallLocation, CallTimeout, Reply (to a Call), Stopped
@@ -39,7 +39,6 @@ __all__ = [
     "CallTimeout",
     "CounterReport",
     "ErrorTraceback",
-    "FlushInterval",
     "FrameReader",
     "FromAgent",
     "FromFunction",
@@ -130,12 +129,6 @@ class ImmediateStreams(msgspec.Struct, array_like=True, tag="immediate", frozen=
     """Names those of the function's streams that have an immediate reader from now on."""
 
     streams: frozenset[str]
-
-
-class FlushInterval(msgspec.Struct, array_like=True, tag="flush", frozen=True):
-    """Replaces the flush interval. The rows that are already buffered wait at most that long too."""
-
-    interval_s: float
 
 
 class CallOnce(msgspec.Struct, array_like=True, tag="once", frozen=True):
@@ -288,9 +281,7 @@ class CounterReport(msgspec.Struct, array_like=True, tag="report", frozen=True):
     background_error: str = ""
 
 
-FromAgent: TypeAlias = (
-    Load | BatchAck | TopicInput | StreamInput | ImmediateStreams | FlushInterval | CallOnce | Listen | Call | Stop
-)
+FromAgent: TypeAlias = Load | BatchAck | TopicInput | StreamInput | ImmediateStreams | CallOnce | Listen | Call | Stop
 FromFunction: TypeAlias = (
     Loaded
     | FunctionBatch

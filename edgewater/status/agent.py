@@ -76,6 +76,8 @@ class AgentStatus(Status):
     rows_dropped: Count = 0
     batches_damaged: Count = 0
     rows_damaged: Count = 0
+    rows_held: Count = 0
+    """Rows that wait in the recent file to be merged into a batch. They are not in `rows_accepted` yet."""
     spool_batches: Count = 0
     spool_bytes: Count = 0
     spool_bytes_max: int = 0

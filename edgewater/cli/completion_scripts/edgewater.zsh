@@ -212,7 +212,7 @@ _shtab_edgewater_agent_run_options=(
   "--stall-s[query the bridge after this long without progress (default\: 2.0)]:stall_s:"
   "--flush-interval-s[maximum time that a batch waits for more rows (default\: 0.2)]:flush_interval_s:"
   "--send-interval-s[on a metered link, send rows and reports this rarely\; replaces flush_interval_s, and a power cut loses the rows of one interval\; with --once, the time between two runs\; 0\: off (default\: 0.0)]:send_interval_s:"
-  "--spool-commit-interval-s[minimum time between writes to the spool\'s disk, unless a function would have to wait\; rows are not durable until they are written (use 10 s on flash storage) (default\: 1.0)]:spool_commit_interval_s:"
+  "--spool-commit-interval-s[time between writes to the spool\'s disk\; a power cut loses the rows that are neither written nor sent (use 10 s on flash storage)\; 0\: write each batch before it is sent (default\: 1.0)]:spool_commit_interval_s:"
   "--batch-rows[maximum rows in a batch, except for readings() arrays (default\: 1000)]:batch_rows:"
   "--http-host[address at which WSGI functions are served\; there is no authentication (default\: 127.0.0.1)]:http_host:"
   "--http-port[port of the first WSGI function, further ones use the next ports\; 0\: any free port (default\: 8080)]:http_port:"

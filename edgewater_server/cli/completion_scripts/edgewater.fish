@@ -474,7 +474,7 @@ complete -c edgewater -n '_shtab_edgewater_using agent run' -l unacked-bytes-max
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l stall-s -x -d 'query the bridge after this long without progress (default: 2.0)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l flush-interval-s -x -d 'maximum time that a batch waits for more rows (default: 0.2)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l send-interval-s -x -d 'on a metered link, send rows and reports this rarely; replaces flush_interval_s, and a power cut loses the rows of one interval; with --once, the time between two runs; 0: off (default: 0.0)'
-complete -c edgewater -n '_shtab_edgewater_using agent run' -l spool-commit-interval-s -x -d 'minimum time between writes to the spool'"'"'s disk, unless a function would have to wait; rows are not durable until they are written (use 10 s on flash storage) (default: 1.0)'
+complete -c edgewater -n '_shtab_edgewater_using agent run' -l spool-commit-interval-s -x -d 'time between writes to the spool'"'"'s disk; a power cut loses the rows that are neither written nor sent (use 10 s on flash storage); 0: write each batch before it is sent (default: 1.0)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l batch-rows -x -d 'maximum rows in a batch, except for readings() arrays (default: 1000)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l http-host -x -d 'address at which WSGI functions are served; there is no authentication (default: 127.0.0.1)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l http-port -x -d 'port of the first WSGI function, further ones use the next ports; 0: any free port (default: 8080)'

@@ -6,6 +6,7 @@ import random
 from pathlib import Path
 from typing import Any
 
+from edge_agent.spool.recent_file import RecentFile
 from edge_agent.spool.spool import SpoolSettings
 from edge_agent.uplink.mqtt_connection import (
     Connected,
@@ -36,6 +37,7 @@ class Bench:
         commit_interval_s: float = 0.0,
         closes: bool = True,
         send_interval_s: float = 0.0,
+        recent: RecentFile | None = None,
     ) -> None:
         self.clock = ManualClock()
         self.answers: list[tuple[object, str]] = []
@@ -54,6 +56,7 @@ class Bench:
             answer=lambda token, refused: self.answers.append((token, refused)),
             subscribed=lambda topic_filter, refused: self.subscriptions.append((topic_filter, refused)),
             commit_interval_s=commit_interval_s,
+            recent=recent,
             closes=closes,
             send_interval_s=send_interval_s,
         )

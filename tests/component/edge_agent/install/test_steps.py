@@ -93,7 +93,7 @@ def test_generated_settings_load_with_flash_intervals_and_special_characters_in_
     (tmp_path / "agent.toml").write_text(render_settings(odd, layout))
     found = load_settings(AgentSettings, "agent", file=tmp_path / "agent.toml", environment={})
     assert (found.device, found.mqtt, found.dir) == ("pump-7", odd.mqtt, layout.spool)
-    assert found.flush_interval_s == found.spool_commit_interval_s == 10
+    assert (found.flush_interval_s, found.spool_commit_interval_s) == (1, 10)
 
 
 def test_generated_settings_name_the_defaults_that_apply_once_the_overrides_are_removed(
@@ -130,6 +130,15 @@ def test_reinstall_keeps_matching_settings_and_backs_up_different_ones(
     install._write_settings(replace(wanted, mqtt="mqtt://other"), layout, None)
     assert "mqtt://other" in layout.settings.read_text()
     assert layout.settings.with_name("agent.toml.before").read_text() == edited
+
+
+@pytest.mark.parametrize(("old_value", "new_value"), [("10", 10), ("0.5", 0.5), ("-1", 1), ("ten", 1)])
+def test_replaced_settings_keep_a_valid_flush_interval(wanted, layout, old_value, new_value):
+    layout.settings.parent.mkdir(parents=True, exist_ok=True)
+    layout.settings.write_text(f'[agent]\nmqtt = "mqtt://former"\nflush_interval_s = {old_value}\n')
+    install._write_settings(wanted, layout, None)
+    found = load_settings(AgentSettings, "agent", file=layout.settings, environment={})
+    assert (found.mqtt, found.flush_interval_s) == (wanted.mqtt, new_value)
 
 
 def test_installation_interrupted_after_any_step_is_completed_by_the_next_run(

@@ -25,6 +25,7 @@ from edge_agent.settings import (
     resolve_device_name,
     validate_agent_settings,
 )
+from edge_agent.spool.recent_file import RecentFile
 from edge_agent.spool.spool import NewBatch, SpoolSettings
 from edge_agent.uplink.broker_failover import BRIDGE_RESPONSE_TIMEOUT_S
 from edge_agent.uplink.mqtt_connection import (
@@ -602,32 +603,32 @@ class TestCommitsTogether:
         """Return a batch from the given function."""
         return SubmittedBatch(function, replace(batch(), function=function))
 
-    def test_batches_share_one_commit_per_interval_and_are_acknowledged_after_it(self, tmp_path: Path) -> None:
-        bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
+    def test_batches_share_one_commit_per_interval(self, tmp_path: Path) -> None:
+        bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10, recent=RecentFile(tmp_path / "recent", "boot"))
         bench.sender.run_once([self.of("first")])
         for name in ("a", "b", "c"):
             bench.clock.advance(2)
             bench.sender.run_once([self.of(name)])
-        assert bench.answers == [("first", "")]
+        assert [token for token, _ in bench.answers] == ["first", "a", "b", "c"]
         assert bench.spool.batches == 1
         assert bench.sender._time_until_next_deadline_s() == pytest.approx(1.0)
         bench.clock.advance(4)
         bench.sender.run_once([])
-        assert [token for token, _ in bench.answers] == ["first", "a", "b", "c"]
+        assert bench.spool.batches == 4
+        bench.sender.intake.close()
         bench.spool.close()
 
-    def test_commit_is_immediate_at_six_pending_batches_or_at_shutdown(self, tmp_path: Path) -> None:
-        bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10)
+    def test_commit_is_immediate_at_shutdown(self, tmp_path: Path) -> None:
+        bench = Bench(tmp_path, SpoolSettings(), commit_interval_s=10, recent=RecentFile(tmp_path / "recent", "boot"))
         bench.sender.run_once([self.of("first")])
-        bench.sender.run_once([self.of("fast") for _ in range(5)])
-        assert len(bench.answers) == 1
-        bench.sender.run_once([self.of("fast")])
-        assert len(bench.answers) == 7
-        bench.sender.run_once([self.of("last")])
-        assert len(bench.answers) == 7
+        bench.sender.run_once([self.of("fast") for _ in range(20)])
+        assert (len(bench.answers), bench.spool.counts.accepted_rows) == (21, 1)
         bench.sender.disable_commit_delay()
         bench.sender.run_once([])
-        assert len(bench.answers) == 8
+        assert bench.spool.counts.accepted_rows == 21
+        bench.sender.run_once([self.of("last")])
+        assert bench.spool.counts.accepted_rows == 22
+        bench.sender.intake.close()
         bench.spool.close()
 
     def test_acknowledged_batches_are_trimmed_without_delay_at_shutdown(self, tmp_path: Path) -> None:

@@ -59,11 +59,11 @@ def open_bench(tmp_path: Path) -> Iterator[OpenBench]:
     """Open the spool. A further call is a restart."""
     benches: list[Bench] = []
 
-    def restart(policy: str = "reject", commit_interval_s: float = 0.0) -> Bench:
+    def restart(policy: str = "reject") -> Bench:
         if benches:
             benches[-1].spool.close()
         settings = SpoolSettings(BYTES_MAX, policy, compress=False)
-        benches.append(Bench(tmp_path, settings, commit_interval_s=commit_interval_s))
+        benches.append(Bench(tmp_path, settings))
         return benches[-1]
 
     yield restart
@@ -110,17 +110,6 @@ def test_waiting_camera_is_reported_once_and_continues_when_batches_are_acknowle
     bench.acknowledge(connection)
     assert count_accepted(bench) == {"photos": 20, "readings": 3}
     assert (bench.sender.spool_writer.list_notices(), bench.sender.status.last_error) == ([], "")
-
-
-def test_waiting_camera_neither_hastens_nor_delays_the_commits_of_readings(open_bench: OpenBench) -> None:
-    bench = open_bench(commit_interval_s=10)
-    submit(bench, *[camera_batch()] * 23)
-    for _ in range(5):
-        submit(bench, batch())
-    assert count_accepted(bench)["readings"] == 0
-
-    bench.sender.run_once([SubmittedBatch("readings", batch())])
-    assert count_accepted(bench)["readings"] == 6
 
 
 @pytest.mark.parametrize("policy", ["reject", "drop-oldest"])

@@ -1,0 +1,46 @@
+"""Find out what a run of the agent has left in its recent file, and bring that into the spool.
+
+Guarantees: recovery can be interrupted and repeated, because the spool tells which records it has already.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from edge_agent.clock.correction import correct_flagged_rows
+from edge_agent.spool.recent_file import MARK_PREFIX, HeldBatch, RecentFile
+from edge_agent.spool.spool import Spool
+from edgewater.errors import EdgewaterError
+
+from .batch_merging import merge_batches
+
+__all__ = ["RecoveredBatches", "count_recent_rows", "restore_recent_batches", "store_recent_batches"]
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveredBatches:
+    """The held batches that the spool lacks, and the highest number that any held batch has had."""
+
+    held: list[HeldBatch]
+    last_number: int
+
+
+def restore_recent_batches(spool: Spool, recent: RecentFile) -> RecoveredBatches:
+    """Return the file's held batches that `spool` lacks."""
+    records = recent.read()
+    marks = {name: int(number) for name, number in spool.properties(MARK_PREFIX).items()}
+    held = [batch for batch in records if batch.number > marks.get(batch.mark_name, 0)]
+    return RecoveredBatches(held, max((0, *marks.values(), *(batch.number for batch in held))))
+
+
+def store_recent_batches(spool: Spool, recent: RecentFile) -> None:
+    """Commit all that the file has and `spool` lacks. Raise the spool's error if any of it is refused."""
+    held = restore_recent_batches(spool, recent).held
+    for result in spool.append([correct_flagged_rows(spool, merge_batches([batch])) for batch in held]):
+        if isinstance(result, EdgewaterError):
+            raise result
+
+
+def count_recent_rows(recent: RecentFile) -> int:
+    """Return the number of rows that may be nowhere else, for a file whose spool cannot be asked."""
+    return sum(batch.rows for batch in recent.read())
