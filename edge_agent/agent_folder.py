@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from edgewater.system.files.git_ignore import ignore_in_git
-from edgewater.system.shared_files.restored_sessions import RESTORED_FILE
 
 __all__ = ["KEEPALIVE_FILE", "ignore_agent_folder_in_git"]
 
@@ -17,7 +16,6 @@ _OWN_ENTRIES = (
     "identity/",
     KEEPALIVE_FILE,
     "recent-*",
-    RESTORED_FILE,
     "spool.lock",
     "spool.sqlite*",
 )

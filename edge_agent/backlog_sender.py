@@ -68,6 +68,11 @@ class BacklogSender:
         )
 
     @property
+    def unsaved_rows(self) -> int:
+        """The number of undelivered rows that are only in the recent file."""
+        return self._sender.spool.unsaved.rows
+
+    @property
     def problem(self) -> str:
         failure = self._sender.failure
         return "" if failure is None else f"the backlog on the disk cannot be sent: {failure}"

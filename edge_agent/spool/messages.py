@@ -262,7 +262,11 @@ class MessageTable:
 
         change.totals.add(SpoolTotals(bytes=size, batches=1))
         if self._ledger:
-            self._execute("INSERT INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
+            self.add_to_ledger(stored)
+
+    def add_to_ledger(self, stored: MessageRow) -> None:
+        """Copy a batch to the ledger, which has it already if it was sent before it was saved."""
+        self._execute("INSERT OR IGNORE INTO ledger VALUES (?, ?, ?)", (stored.epoch, stored.seq_first, stored.message))
 
     def delete(self, epoch: int, first: int, last: int, change: PendingChanges) -> tuple[int, int]:
         """Delete the messages within these seqs, and return the number of batches and of rows that they contained."""

@@ -75,6 +75,11 @@ class HeldBatches:
         bytes_max = BYTES_MAX // 2 if size >= LARGE_BYTES else BYTES_MAX
         return size <= self._group_bytes_max and self._bytes + size + _BATCH_OVERHEAD_BYTES <= bytes_max
 
+    def has_batches_of(self, batch: NewBatch) -> bool:
+        """Return True if the function of `batch` has held batches in the same stream, which it must not overtake."""
+        oldest = (queue.batches[0] for queue in self._queues.values())
+        return any((held.function, held.stream) == (batch.function, batch.stream) for held in oldest)
+
     def list_batches(self) -> list[HeldBatch]:
         """Return the batches that are not in the spool yet, oldest first."""
         batches = [batch for group in self._released for batch in group.batches]
@@ -92,6 +97,11 @@ class HeldBatches:
     def allow_commit(self) -> None:
         """Let the next commit happen without waiting for the interval."""
         self._commit_at_s = 0.0
+
+    def postpone_commit(self, now_s: float) -> None:
+        """Count another write to the disk as a commit, unless that would delay batches that are already held."""
+        if not self._queues:
+            self._commit_at_s = now_s + self._commit_interval_s
 
     def release_due(self, now_s: float) -> list[SubmittedBatch]:
         """Return the merged batches to commit now. Call `forget()` with the token of each one that was resolved."""

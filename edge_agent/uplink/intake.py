@@ -17,11 +17,12 @@ from typing import Any
 from edge_agent.clock.correction import ClockCorrector
 from edge_agent.spool.recent_file import HeldBatch, RecentFile
 from edge_agent.spool.spool import Spool
-from edgewater.errors import RetryError
+from edgewater.errors import RejectError, RetryError
 from edgewater.limits import KIB
 from edgewater.text.plurals import count_of
 
 from .held_batches import HeldBatches, MergedGroup
+from .live_batches import LiveBatches
 from .problems import ProblemTracker
 from .recent_recovery import restore_recent_batches
 from .send_window import SendWindow
@@ -38,6 +39,8 @@ log = logging.getLogger("edgewater.agent")
 class Route(enum.Enum):
     """How a batch gets its seq."""
 
+    LIVE = enum.auto()
+    """It gets its seq at once, is answered from the recent file, and is sent from memory."""
     HELD = enum.auto()
     """It is answered from the recent file, and later merged with its successors and committed."""
     DIRECT = enum.auto()
@@ -67,6 +70,7 @@ class BatchIntake:
         self._may_delay_commits = recent is not None
         self.writer = SpoolWriter(spool, send_window, problems, self._on_resolved)
         self._held = HeldBatches(batch_rows, spool.bytes_max, commit_interval_s)
+        self._live = LiveBatches(spool, send_window, problems, commit_interval_s)
         self._last_number = 0
         self._replace_at_bytes = 0
         self._retry_file_at_s = 0.0
@@ -80,6 +84,7 @@ class BatchIntake:
             self._last_number = recovered.last_number
             for batch in recovered.held:
                 self._held.add(batch, due_at_s=0.0)
+            self._live.save(0.0)
             self._replace_file(recent)
 
     @property
@@ -88,9 +93,14 @@ class BatchIntake:
         return self._held.rows
 
     @property
+    def unstored_rows(self) -> int:
+        """The number of answered rows that neither the spool's database nor the log is known to have."""
+        return self._held.rows + self._spool.unsaved.rows
+
+    @property
     def due_at_s(self) -> float | None:
         """When to call `step()` even if no batch arrives, or None."""
-        due = (self.writer.due_at_s, self._held.due_at_s)
+        due = (self.writer.due_at_s, self._held.due_at_s, self._live.due_at_s)
         return min((at_s for at_s in due if at_s is not None), default=None)
 
     def disable_commit_delay(self) -> None:
@@ -98,11 +108,14 @@ class BatchIntake:
         self._may_delay_commits = False
 
     def on_bridge_responded(self) -> None:
-        """Commit the batches that were only held because the link was down."""
+        """Commit the batches that were only held because the link was down, so that their successors can be live."""
+        self._live.resume()
         self._held.allow_commit()
 
     def step(self, batches: Sequence[SubmittedBatch], clock_corrector: ClockCorrector | None, now_s: float) -> None:
         """Take new batches, and commit what is due. `clock_corrector` is given while the clock needs correcting."""
+        if self._live.save_if_late(now_s):
+            self._held.postpone_commit(now_s)
         for submitted in batches:
             self._take(submitted, clock_corrector, now_s)
 
@@ -117,37 +130,57 @@ class BatchIntake:
             return
         self.writer.pending += self._held.release_all()
         self.writer.write_held_batches()
-        self._replace_file(self._recent)
-        self._recent.close()
+        self._live.save(0.0)
+        if self.unstored_rows:
+            self._replace_file(self._recent)
+            self._recent.close()
+        else:
+            self._recent.delete()
 
     def report_unstored_rows(self) -> None:
         """Count and log the answered rows that are not in the spool, when the sender has stopped."""
-        rows = self.held_rows
+        rows = self.unstored_rows
         if not rows or self._recent is None:
             return
         self.lost_rows += rows
         fate = "" if self._recent.problem else f", unless the agent starts again while {self._recent.path} remains"
         log.error("lost %s that the spool could not store before the stop%s", count_of(rows, "row"), fate)
 
-    def _choose_route(self, submitted: SubmittedBatch) -> Route:
+    def _choose_route(self, submitted: SubmittedBatch, now_s: float) -> Route:
+        batch = submitted.batch
         if not self._may_delay_commits or self.writer.has_batches_of(submitted.producer):
             return Route.DIRECT
-        if submitted.wait_s <= 0 and self._commit_interval_s <= 0:
-            return Route.DIRECT
-        return Route.HELD if self._held.has_room_for(submitted.batch) else Route.DIRECT
+
+        if submitted.wait_s <= 0:
+            if self._commit_interval_s <= 0:
+                return Route.DIRECT
+            if not self._held.has_batches_of(batch) and self._live.can_take(batch, now_s):
+                return Route.LIVE
+        return Route.HELD if self._held.has_room_for(batch) else Route.DIRECT
 
     def _take(self, submitted: SubmittedBatch, clock_corrector: ClockCorrector | None, now_s: float) -> None:
-        route = self._choose_route(submitted)
+        route = self._choose_route(submitted, now_s)
         if route is not Route.DIRECT and clock_corrector is not None:
             try:
                 submitted = replace(submitted, batch=clock_corrector.flag_or_correct(submitted.batch))
             except RetryError:
                 route = Route.DIRECT  # The writer tries again, and reports why the function waits.
 
-        if route is Route.HELD:
+        if route is Route.LIVE:
+            self._send_live(submitted, now_s)
+        elif route is Route.HELD:
             self._hold(submitted, now_s)
         else:
             self._queue_for_commit(submitted)
+
+    def _send_live(self, submitted: SubmittedBatch, now_s: float) -> None:
+        assert self._recent is not None, "without a file, every batch is DIRECT"
+        try:
+            self._live.add(submitted, self._recent, now_s)
+        except RejectError as error:
+            self._answer(submitted.token, str(error))
+        else:
+            self._answer(submitted.token, "")
 
     def _hold(self, submitted: SubmittedBatch, now_s: float) -> None:
         assert self._recent is not None, "without a file, every batch is DIRECT"
@@ -204,5 +237,5 @@ class BatchIntake:
             self._problems.clear("recent")
 
     def _replace_file(self, recent: RecentFile) -> None:
-        recent.replace(self._held.list_batches())
+        recent.replace([*self._spool.unsaved.list_records(), *self._held.list_batches()])
         self._replace_at_bytes = 2 * recent.size + _FILE_SLACK_BYTES

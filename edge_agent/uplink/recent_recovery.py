@@ -8,9 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from edge_agent.clock.correction import correct_flagged_rows
-from edge_agent.spool.recent_file import MARK_PREFIX, HeldBatch, RecentFile
+from edge_agent.spool.recent_file import MARK_PREFIX, HeldBatch, LiveMessage, RecentFile
 from edge_agent.spool.spool import Spool
 from edgewater.errors import EdgewaterError
+from edgewater.protocol import wire
 
 from .batch_merging import merge_batches
 
@@ -26,10 +27,14 @@ class RecoveredBatches:
 
 
 def restore_recent_batches(spool: Spool, recent: RecentFile) -> RecoveredBatches:
-    """Return the file's held batches that `spool` lacks."""
-    records = recent.read()
+    """Give `spool` the file's live messages as unsaved ones, and return the held batches that it lacks."""
     marks = {name: int(number) for name, number in spool.properties(MARK_PREFIX).items()}
-    held = [batch for batch in records if batch.number > marks.get(batch.mark_name, 0)]
+    held = []
+    for record in recent.read():
+        if isinstance(record, LiveMessage):
+            spool.unsaved.add(record)
+        elif record.number > marks.get(record.mark_name, 0):
+            held.append(record)
     return RecoveredBatches(held, max((0, *marks.values(), *(batch.number for batch in held))))
 
 
@@ -43,4 +48,13 @@ def store_recent_batches(spool: Spool, recent: RecentFile) -> None:
 
 def count_recent_rows(recent: RecentFile) -> int:
     """Return the number of rows that may be nowhere else, for a file whose spool cannot be asked."""
-    return sum(batch.rows for batch in recent.read())
+    rows = 0
+    acknowledged: dict[int, int] = {}
+    for record in reversed(recent.read()):
+        if isinstance(record, HeldBatch):
+            rows += record.rows
+            continue
+        header = wire.parse_message_header(record.message)
+        if header.seq_last > acknowledged.setdefault(header.epoch, record.acknowledged):
+            rows += header.rows
+    return rows

@@ -23,12 +23,11 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.system.files.durable_copies import PIECE_BYTES, compute_checksum, copy_file, set_mode
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.files.git_ignore import IGNORE_FILE
-from edgewater.system.shared_files.restored_sessions import write_restored_epochs
 from edgewater_server.alarms.saved_state import mark_restored as mark_lake_restored
 from edgewater_server.controller.store import mark_restored
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack_files.data_directory import RESTORING, DirectoryLock
-from edgewater_server.stack_files.data_folder import ignore_data_in_git, list_spool_epochs
+from edgewater_server.stack_files.data_folder import ignore_data_in_git
 from edgewater_server.stack_files.manifest import FileEntry, Manifest, verify_backup
 from lake.commits import open_commits
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG, GapCause, build_unknown_gap
@@ -91,7 +90,6 @@ def restore(
         with _restoring(backup, directory, manifest.folders["."]) as staging:
             _copy_files(backup, manifest, staging, with_lake=not (lake or surviving_lake))
             _drop_ignore_file(staging, directory)
-            _mark_spools(staging, warn)
             # This precedes the move, so that no controller can start from the copy without knowing that it is one.
             if (staging / CONTROLLER_FOLDER).is_dir():
                 mark_restored(staging / CONTROLLER_FOLDER)
@@ -129,14 +127,6 @@ def _drop_ignore_file(staging: Path, directory: Path) -> None:
     path = staging / IGNORE_FILE
     if path.exists() and (path.read_bytes() == IGNORE_EVERYTHING or os.path.lexists(directory / IGNORE_FILE)):
         path.unlink()
-
-
-def _mark_spools(staging: Path, warn: Callable[[str], None]) -> None:
-    for spool in sorted(staging.glob("agent/*/spool.sqlite")):
-        try:
-            write_restored_epochs(spool.parent, list_spool_epochs(spool.parent))
-        except StopError as error:
-            warn(f"the spool of {spool.parent.name} is restored, but its agent may refuse it: {error}")
 
 
 def _check_directory(backup: Path, directory: Path) -> None:

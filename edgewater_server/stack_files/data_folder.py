@@ -18,7 +18,7 @@ from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.system.processes.container import get_stable_hostname
 from edgewater.system.processes.own_command import edgewater_command
 
-__all__ = ["BEFORE_MIGRATION", "get_device_name", "ignore_data_in_git", "list_spool_epochs", "remember_device_name"]
+__all__ = ["BEFORE_MIGRATION", "get_device_name", "ignore_data_in_git", "remember_device_name"]
 
 BEFORE_MIGRATION = "before-migration"
 """The folder in which `edgewater migrate` leaves the old log and lake."""
@@ -86,7 +86,7 @@ def remember_device_name(directory: Path, device: str) -> None:
         file.write(f"{name}\n".encode())
 
 
-def list_spool_epochs(spool_folder: Path) -> list[int]:
+def _list_spool_epochs(spool_folder: Path) -> list[int]:
     """Return the epochs of a spool's sessions, as its agent reads them. Raise StopError if it cannot."""
     command = edgewater_command("agent", "spool", "--json", f"--dir={spool_folder}")
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -111,6 +111,6 @@ def _find_used_name(directory: Path) -> str:
 def _find_last_start_s(spool_folder: Path) -> int:
     """Return when the spool's agent last started. The files' times would not survive a restore."""
     try:
-        return max(map(epoch_created_s, list_spool_epochs(spool_folder)), default=0)
+        return max(map(epoch_created_s, _list_spool_epochs(spool_folder)), default=0)
     except StopError:
         return 0  # The agent reports a damaged spool when it opens it.

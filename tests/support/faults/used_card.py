@@ -171,9 +171,8 @@ def _join_and_deploy(fleet: Fleet, card: UsedCard) -> None:
 
 
 def _add_optional_files(card: UsedCard, port: int) -> None:
-    """Write the files that only a cluster, a restore or a link that drops idle connections would leave."""
+    """Write the files that only a cluster or a link that drops idle connections would leave."""
     (card.folder / "identity" / "standby-brokers.txt").write_text(f"localhost:{port}\n" * 2)
-    (card.folder / "spool" / "restored-sessions").write_text("1234\n")
     keepalive = '{"probe_s": 240, "ping_s": 0, "remaining_h": 24, "next_hold_h": 48, "is_on_trial": false}'
     (card.folder / "spool" / "keepalive.json").write_text(keepalive)
 

@@ -12,10 +12,8 @@ from edge_agent.agent_folder import ignore_agent_folder_in_git
 from edge_agent.settings import AgentSettings, resolve_device_name
 from edge_agent.spool.inspection import read_spool
 from edge_agent.spool_file import SpoolFile
-from edge_agent.uplink.clone_detection import CloneDetector
 from edgewater.errors import StopError
 from edgewater.system.files.git_ignore import ignore_in_git
-from edgewater.system.shared_files.restored_sessions import read_restored_epochs
 from edgewater.tls.identity_files import KEY, make_staging_folder
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.local_certificates import CertificateFolders
@@ -76,16 +74,10 @@ def test_invalid_name_is_refused_with_its_file():
         get_device_name(DATA)
 
 
-def test_log_may_be_ahead_of_restored_sessions_but_not_of_later_ones(run):
+def test_restore_keeps_the_sessions_of_a_spool(run):
     epoch = make_spool("laptop", NOW_S)
     run("restore", back_up(run), "--dir", "new")
     assert [session.epoch for session in read_spool(Path("new/agent/laptop")).epochs] == [epoch]
-    detector = CloneDetector()
-    detector.restored_epochs = read_restored_epochs(Path("new/agent/laptop"))
-    detector.check_earlier_session(epoch, acknowledged=9, last_seq=5)
-    assert detector.problem(0.0) == ""
-    detector.check_earlier_session(epoch + 1, acknowledged=9, last_seq=5)
-    assert "old copy" in detector.problem(0.0)
 
 
 def test_git_ignores_every_entry_that_the_reference_lists():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import sqlite3
 from array import array
 from dataclasses import replace
 
@@ -13,14 +14,14 @@ import pytest
 from edge_agent.functions.api import child
 from edge_agent.functions.rows.function_collector import FunctionCollector
 from edge_agent.spool.recent_file import RecentFile, locate_recent_file
-from edge_agent.spool.spool import NewBatch, SpoolSettings
+from edge_agent.spool.spool import NewBatch, SpoolSettings, read_ledger
 from edge_agent.uplink import held_batches
 from edge_agent.uplink.recent_recovery import count_recent_rows, store_recent_batches
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 from tests.support.data.pictures import make_photo
-from tests.support.data.spooled import batch, open_spool
+from tests.support.data.spooled import batch, open_spool, value_of
 from tests.support.fakes.sender_bench import Bench
 
 INTERVAL_S = 10
@@ -35,6 +36,25 @@ class FillingFile(RecentFile):
         super()._write(data[: len(data) // 2] if self.is_full else data)
         if self.is_full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+class FailingSync:
+    """A database whose commits fail although they have reached the disk, where `image` shows them."""
+
+    def __init__(self, database, image):
+        self.database = database
+        self.image = image
+
+    def __getattr__(self, name):
+        return getattr(self.database, name)
+
+    def execute(self, statement, *parameters):
+        if statement != "COMMIT":
+            return self.database.execute(statement, *parameters)
+        self.image.write_bytes(self.database.serialize())
+        error = sqlite3.OperationalError("disk I/O error")
+        error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_IOERR_FSYNC, "SQLITE_IOERR_FSYNC"
+        raise error
 
 
 class Device:
@@ -65,6 +85,24 @@ class Device:
     def measure(self, *values, **options):
         for value in values:
             self.run(batch(value), **options)
+
+    def connect(self):
+        self.connection = self.bench.complete_handshake()
+        self.run()
+
+    def acknowledge(self, seq):
+        self.bench.acknowledge(self.connection, (self.spool.list_sessions()[0].epoch, seq))
+
+    def list_sent(self):
+        """Return the seq and the first value of each batch that was sent."""
+        messages = [message for topic, message in self.bench.published if "/batch/" in topic]
+        headers = [wire.parse_message_header(message) for message in messages]
+        return [
+            (header.seq_last, value_of(each)) for header, each in zip(headers, messages, strict=True) if header.rows
+        ]
+
+    def count_writes(self):
+        return self.spool._file.database.total_changes
 
     def fill_disk(self):
         self.spool._execute("PRAGMA query_only = 1")
@@ -231,3 +269,107 @@ class TestHeldBatches:
             store_recent_batches(spool, device.recent)
             assert [row["value"] for rows in list_batches(spool) for row in rows] == [1, 2, 3]
             spool.close()
+
+
+class TestLiveBatches:
+    @pytest.fixture
+    def online(self, device):
+        """A device whose first batch has gone through the disk, and is acknowledged."""
+        device.connect()
+        device.measure(1)
+        device.acknowledge(1)
+        return device
+
+    def test_acknowledged_batches_are_sent_at_once_and_never_written(self, online):
+        writes = online.count_writes()
+        for seq in range(2, 30):
+            online.measure(seq)
+            assert online.list_sent()[-1] == (seq, seq)
+            online.acknowledge(seq)
+        assert online.count_writes() == writes
+        assert (online.spool.counts.accepted_rows, online.spool.counts.trimmed_rows) == (29, 29)
+        assert (online.spool.batches, online.spool.drained) == (0, True)
+
+    def test_recent_file_stays_small(self, online):
+        for seq in range(2, 40):
+            online.run(batch(pad=40_000))
+            online.acknowledge(seq)
+            assert online.recent.path.stat().st_size < 400_000
+
+    def test_unacknowledged_batches_return_unchanged_after_a_kill(self, online):
+        online.measure(2, 3)
+        online.acknowledge(3)
+        online.measure(4, 5)
+        sent = [message for topic, message in online.bench.published if "/batch/" in topic]
+        assert count_recent_rows(online.recent) == 2
+
+        (session,) = online.start().start().spool.list_sessions()
+        assert [each.message for each in online.spool.read(session.epoch, 1, 1 << 20, 9)] == sent[3:]
+        assert online.spool.counts.damaged_batches == 0
+
+    def test_late_batches_are_saved_and_the_next_ones_are_merged(self, online):
+        online.measure(2)
+        online.acknowledge(2)
+        online.measure(3)
+        online.run(after_s=INTERVAL_S)
+        online.measure(4, 5, after_s=1)
+        assert online.list_sent()[-1] == (3, 3)
+        online.run(after_s=INTERVAL_S)
+        assert online.start("after a power cut").list_values() == [[3], [4, 5]]
+        assert online.spool.counts.damaged_batches == 0
+
+    def test_stop_saves_unacknowledged_batches(self, online):
+        online.measure(2, 3)
+        online.sender.intake.close()
+        assert not online.recent.path.exists()
+        assert online.start().list_values() == [[2], [3]]
+
+    def test_session_is_closed_at_the_logs_seq_after_a_power_cut_and_is_not_recreated(self, online):
+        online.measure(2, 3)
+        stale = online.recent.path.read_bytes()
+        online.start("after a power cut").connect()
+        online.acknowledge(3)
+        online.run(after_s=6 * INTERVAL_S)
+        close = wire.parse_message_header(online.bench.published[-1][1])
+        assert (close.kind, close.seq_last, online.sender.status.last_error) == (wire.Kind.CLOSE, 3, "")
+
+        online.recent.path.write_bytes(stale)
+        assert online.start().spool.list_sessions() == []
+
+    def test_batch_does_not_overtake_a_held_one(self, online):
+        online.measure(2, wait_s=3600)
+        online.measure(3)
+        online.run(after_s=INTERVAL_S)
+        assert online.list_values() == [[2, 3]]
+
+    def test_no_seq_gets_two_contents_if_a_failed_commit_returns_after_a_kill(self, online, tmp_path):
+        file = online.spool._file
+        file.database = FailingSync(file.database, tmp_path / "image")
+        online.run(replace(batch(2), function="pump"), wait_s=1)
+        online.run(after_s=INTERVAL_S)
+        file.database = file.database.database
+        online.spool.disk_problem = ""  # As after a trim that has changed nothing on the disk.
+        online.measure(3)
+        assert online.list_sent() == [(1, 1)]
+
+        online.kill()
+        (tmp_path / "image").replace(file.path)
+        assert online.start().list_values() == [[2], [3]]
+
+    def test_batches_are_live_again_after_a_successful_commit(self, online):
+        online.fill_disk()
+        online.measure(2, wait_s=1)
+        online.run(after_s=INTERVAL_S)
+        online.free_disk()
+        online.run(after_s=1)
+        online.measure(3)
+        assert (online.list_sent()[-1], online.spool.unsaved.batches) == ((3, 3), 1)
+
+    def test_ledger_has_each_live_batch_once(self, device):
+        device.start(ledger=True).connect()
+        device.measure(1, 2)
+        device.acknowledge(2)
+        device.measure(3)
+        assert device.spool.unsaved.batches == 1
+        device.start(ledger=True)
+        assert [value_of(message) for message in read_ledger(device.folder / "spool")] == [1, 2, 3]

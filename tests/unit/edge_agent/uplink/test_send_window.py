@@ -185,12 +185,11 @@ class TestAcknowledgements:
         assert answer(found, hello, (E1, 2)) == []
         assert send_all(found) == [(E1, 5)]
 
-    def test_acknowledged_seq_above_the_last_counts_as_the_last(self) -> None:
-        """This happens to a restored image whose original sent more."""
+    def test_acknowledged_seq_above_the_last_of_an_active_session_counts_as_the_last(self) -> None:
+        """This happens to a machine that went back to a snapshot with its memory."""
         found = uplink()
-        found.add_earlier_session(E1, 1, 0, 5)
+        found.on_appended(E1, 1, 5)
         assert answer(found, found.on_connected(0.0), (E1, 50)) == [(E1, 5)]
-        assert found.list_closable() == [(E1, 5)]
 
     def test_acknowledgement_for_an_unknown_epoch_is_ignored(self) -> None:
         found = uplink()
@@ -409,14 +408,13 @@ class TestReconnect:
 
 
 class TestCopies:
-    def test_restored_image_is_reported_when_the_log_is_ahead_of_the_spool(self) -> None:
+    def test_earlier_session_is_closed_at_the_logs_seq_if_that_is_ahead_of_the_spool(self) -> None:
         found = uplink()
         found.add_earlier_session(E1, 1, 0, 5)
         hello = found.on_connected(0.0)
-        answer(found, hello, (E1, 5))
-        assert found.clone_detector.problem(0.0) == ""
         answer(found, hello, (E1, 6))
-        assert "the log has batch 6 of epoch" in found.clone_detector.problem(0.0)
+        assert found.list_closable() == [(E1, 6)]
+        assert found.clone_detector.problem(0.0) == ""
 
     def test_rollback_is_detected_when_the_log_has_more_than_was_sent(self) -> None:
         found = uplink()
