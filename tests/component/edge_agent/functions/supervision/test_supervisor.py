@@ -23,6 +23,7 @@ from edge_agent.functions.supervision.supervisor import BatchToken, FunctionSupe
 from edge_agent.functions.user_errors import locate_error
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError
+from edgewater.protocol import call_messages
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock, SystemClock
 from tests.support.wait import DEADLINE_S, until
@@ -215,6 +216,19 @@ class TestRunner:
         assert channel.of(frames.CounterReport)[-1] == frames.CounterReport(
             2, 2, 0, failing=True, rows=2, timer_failures=2
         )
+
+    def test_gateway_call_that_raises_after_a_yield_keeps_its_row_and_answers_500(self) -> None:
+
+        def meters():
+            yield "voltage", 230.0
+            raise TimeoutError
+
+        call = call_messages.Call("tank", id="ab" * 24, deadline_s=call_messages.device_clock_s() + 600)
+        messages = [frames.Stop(), call]
+        found, channel = runner(meters, lambda channel, timeout_s: messages.pop() if messages else None)
+        found.run()
+        assert [reply.status for reply in channel.of(call_messages.Reply)] == [500]
+        assert [batch.rows for batch in channel.of(frames.FunctionBatch) if batch.trace.hex() == call.id] == [1]
 
     @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
     def test_system_exit_in_a_function_counts_as_a_failed_call(self, error: BaseException) -> None:
