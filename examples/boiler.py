@@ -38,7 +38,7 @@ class Alarm:
 
 @on_stream("readings", stream="alarms")
 def too_hot(rows: list[dict[str, Any]]) -> list[Alarm]:
-    """Check the rows that `boiler` has written to `readings`. This is called once they are durable in the spool."""
+    """Check the rows that `boiler` has written to `readings`. This is called once the agent has taken them."""
     return [
         Alarm("temperature", row["value"], f"above {LIMIT_CELSIUS:g} °C")
         for row in rows
