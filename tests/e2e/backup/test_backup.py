@@ -45,6 +45,8 @@ def test_backup_of_a_running_stack_restores_each_row_exactly_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("EDGEWATER_AGENT__LEDGER", "true")
+    # The copied ledger is the oracle, and would otherwise also have the batches that were only in the agent's memory.
+    monkeypatch.setenv("EDGEWATER_AGENT__SPOOL_COMMIT_INTERVAL_S", "0")
     (tmp_path / "busy.py").write_text(FUNCTION)
     directory, copies = tmp_path / "data", tmp_path / "copies"
     running = RunningStack(directory, str(tmp_path / "busy.py"))
