@@ -67,6 +67,9 @@ AT_START = (
     "agent.close",
     "agent.forget.",
     "agent.hello.",
+    "agent.recent.after_replace",
+    "agent.recent.before_replace",
+    "agent.spool.",
     "bridge.hello.",
     "bridge.read_back.",
     "bridge.take_up.",
@@ -74,7 +77,7 @@ AT_START = (
     "log.sync.before_names",
     "worker.take_up.",
 )
-"""Crash points that are reached only at startup or when a device connects to a bridge."""
+"""Crash points that are reached only, or soonest, at startup or when a device connects to a bridge."""
 TORN = ("log.recover.before_cut", "log.recover.cut")
 """Crash points that are reached only if a segment ends in a torn record, as after power loss."""
 

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.timeout(420)
 REACHABLE_POINTS = [point for point in POINTS if not covered_by(point.name)]
 POINTS_MIN = 40
 CORE_POINTS = {
+    "agent.recent.after_append",
     "agent.spool.before_commit",
     "agent.spool.after_commit",
     "agent.send.after",

@@ -221,3 +221,30 @@ def test_agent_under_systemd_leaves_a_failing_card_and_returns_with_its_rows(dev
     assert read_spool(device.stand_in).has_pending
     assert (device.run_dir / "disk-restarts").read_text() == "2"
     device.assert_all_arrive_once(bridge)
+
+
+def test_held_rows_of_killed_agents_are_reported_and_arrive_once_when_the_card_works(device, bridge) -> None:
+    usual_command = device.command
+    metered_command = [*usual_command, "--send-interval-s", "600"]
+
+    def hold_rows_and_die(name: str) -> None:
+        device.command = metered_command
+        device.begin(name)
+        device.wait_for("rows_held")
+        device.kill()
+
+    bridge.rows_max = sys.maxsize
+    hold_rows_and_die("held_on_card")
+    with read_only_disk(device.card):
+        device.command = [*usual_command, "--once", "--drain-timeout-s", "30"]
+        device.begin("once")
+        assert device.wait() == 1
+        assert "rows of an earlier run must wait for the disk" in device.tail()
+        assert read_numbers(bridge).keys() - {"card"} == {"once"}
+        hold_rows_and_die("held_in_memory")
+
+    device.command = usual_command
+    device.assert_all_arrive_once(bridge)
+    for name in ("held_on_card", "held_in_memory"):
+        numbers = read_numbers(bridge)[name]
+        assert numbers == list(range(max(6, len(numbers))))
