@@ -23,7 +23,8 @@ DAY_S = 86_400.0
 
 @pytest.mark.parametrize("round_", extended_except(range(SEEDS), *range(4)))
 def test_uplink_delivers_every_accepted_batch_exactly_once_under_faults(tmp_path: Path, seed: int, round_: int) -> None:
-    harness = UplinkHarness(tmp_path, seed + round_, SpoolSettings(ledger=True, compress=False))
+    settings = SpoolSettings(ledger=True, compress=False)
+    harness = UplinkHarness(tmp_path, seed + round_, settings, commit_interval_s=round_ % 2)
     for _ in range(STEPS):
         harness.step()
     harness.finish()
@@ -31,6 +32,7 @@ def test_uplink_delivers_every_accepted_batch_exactly_once_under_faults(tmp_path
     harness.close()
     assert promised <= set(harness.bridge.accepted)
     assert harness.bridge.accepted == {place: ledger[place] for place in harness.bridge.accepted}
+    assert harness.bridge.count_values("value") <= harness.answered
 
 
 @pytest.mark.parametrize("round_", extended_except(range(SEEDS // 2), 0, 1))

@@ -85,6 +85,7 @@ def test_each_row_arrives_once_and_no_wrong_time_is_unflagged_under_faults(tmp_p
 
         ledger, promised = site.ledgers()
         assert {position: ledger[position] for position in promised} == site.bridge.accepted
+        site.check_rows()
         assert classify_timestamps(site.bridge.accepted.values(), 2 * JITTER_US, site.clocks.boot).total()
 
 

@@ -17,7 +17,7 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.wall_clock.system_clock import read_boot_id
 from tests.support.cases import extended_except
 from tests.support.data.spooled import open_spool
-from tests.support.fakes.clock_harness import DAY_S, JITTER_US, WAIT_S, ClockHarness
+from tests.support.fakes.clock_harness import COMMIT_INTERVAL_S, DAY_S, JITTER_US, WAIT_S, ClockHarness
 from tests.support.faults.unset_clock import classify_timestamps
 
 STEPS = 250
@@ -39,6 +39,7 @@ def test_each_row_arrives_once_with_a_correct_or_flagged_timestamp_under_faults(
     harness.finish()
     ledger, promised = harness.ledgers()
     assert {place: ledger[place] for place in promised} == harness.bridge.accepted
+    harness.check_rows()
     assert _fates(harness, harness.clocks.boot).total()
     harness.close()
 
@@ -108,6 +109,7 @@ def test_reimaged_device_with_an_early_clock_is_not_mistaken_for_an_old_copy(tmp
 def test_rows_stay_flagged_if_the_device_reboots_before_its_clock_is_set(tmp_path: Path, seed: int) -> None:
     harness = _harness(tmp_path, seed)
     boot = harness.clocks.boot
+    harness.run_for(COMMIT_INTERVAL_S + 0.2)
     harness.reboot(harness.device)
     harness.clocks.set()
     harness.device.kill()

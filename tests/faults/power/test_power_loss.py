@@ -28,6 +28,7 @@ from tests.support.faults.power_run import Outcome, Workload, run, search_for_vi
 
 from .lake_workload import LakeWorkload
 from .log_workload import LogWorkload
+from .sender_workload import SenderWorkload
 from .spool_workload import SpoolWorkload
 
 WorkloadFactory = Callable[[random.Random], Workload]
@@ -69,6 +70,11 @@ def _run_seeds(
 def test_spool_keeps_accepted_batches_after_power_loss(disks: Path, seed: int) -> None:
     total = _run_seeds(SpoolWorkload, seed, 8, disks, 4, 25)
     print(f"figure: spool: {total}")
+
+
+def test_agent_loses_at_most_one_commit_interval_and_doubles_nothing_after_power_loss(disks: Path, seed: int) -> None:
+    total = _run_seeds(SenderWorkload, seed, 4, disks, 3, 25)
+    print(f"figure: sender: {total}")
 
 
 def test_kafka_log_keeps_acknowledged_records_after_power_loss(disks: Path, seed: int) -> None:

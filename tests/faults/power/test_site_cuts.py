@@ -51,7 +51,7 @@ DELIVERY_POINTS = (
     "mapping.puback.after",
     "log.sync.before",
     "log.acknowledge.before",
-    "agent.spool.after_commit",
+    "agent.recent.after_append",
     "agent.trim.before_commit",
 )
 RECOVERY_POINTS = (
@@ -59,6 +59,8 @@ RECOVERY_POINTS = (
     "bridge.take_up.after",
     "worker.take_up.after",
     "agent.hello.after",
+    "agent.recent.before_replace",
+    "agent.spool.after_commit",
     "mapping_outbox.save.before",
     "mapping_outbox.save.after",
     "mapping.append.before",

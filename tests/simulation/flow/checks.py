@@ -1,8 +1,8 @@
 """The invariants that are checked after every event, on every snapshot and at the end of a run.
 
 `oracle` independently deduplicates the complete Kafka log, and `reference` replays the lake's records, so the checks
-need not repeat the product's logic. Every accepted row must be in the lake once, in its device's order. No batch may be
-trimmed before it is durable in Kafka. The tables of a snapshot must be consistent.
+need not repeat the product's logic. Every accepted row must be in the lake once, in its device's order. No seq may have
+two contents, and no batch may be trimmed before it is durable in Kafka. The tables of a snapshot must be consistent.
 
 A failed check raises `ViolationError`, which the product never catches.
 """
@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import functools
 import json
+from collections import Counter
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from edgewater.protocol import wire
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind
@@ -22,6 +25,7 @@ from lake.transaction_log.records import Decision, Publication, decode_record
 from stream_jobs.checkpoints.restore import try_decode_header
 from tests.simulation.lake_transaction.delta_table import added_by, state_of
 
+from .devices import values_of
 from .workers import PARAMETERS
 
 if TYPE_CHECKING:
@@ -59,11 +63,13 @@ class Checks:
         self._world = world
         self.accepted: dict[int, str] = {}
         """Value of each batch that a function was told is safe, and the device."""
-        self.places: dict[int, tuple[Seq, int]] = {}
-        """Value -> where it stands, and its rows."""
-        self.values: dict[Seq, int] = {}
-        self.submitted_rows: dict[int, int] = {}
-        """Value -> rows, for the batches that a spool may split."""
+        self.rows: dict[int, int] = {}
+        """The number of rows that were submitted with each value."""
+        self.places: dict[int, dict[Seq, int]] = {}
+        """For each value, its rows in each seq. There are several seqs if its batch was split."""
+        self.values: dict[Seq, tuple[int, ...]] = {}
+        """For each seq, the value of each row."""
+        self._messages: dict[Seq, bytes] = {}
         self.excused: dict[int, str] = {}
         """Value -> why nobody promised it any more."""
         self.counted_expired = 0
@@ -83,7 +89,8 @@ class Checks:
         self.reference = LogState(PARAMETERS)
         self._rows: dict[str, dict[int, list[Any]]] = {}
         """Table -> transaction -> its rows."""
-        self.landed: dict[Seq, tuple[int, set[int]]] = {}
+        self.landed: dict[Seq, set[int]] = {}
+        """For each seq, the indexes of its rows in the lake."""
         self.skipped: dict[tuple[str, int], list[tuple[int, int, str, int | None]]] = {}
         self.letters: set[Seq] = set()
         self.forgotten: set[Seq] = set()
@@ -111,13 +118,35 @@ class Checks:
             self.violation(f"{name} stops: {text}")
         self.stops.append(text)
 
-    def placed(self, device: Device, value: int, epoch: int, number: int, rows: int) -> None:
-        """A spool has given a batch its place."""
-        seq = device.name, epoch, number
-        if self.values.setdefault(seq, value) != value:
-            self.violation(f"{seq} is used for two batches, {self.values[seq]} and {value}")
-        self.places[value] = seq, rows
-        device.disk.held.add(value)
+    def numbered(self, message: bytes) -> tuple[int, ...]:
+        """Note a message that a device has committed or sent, and return the values of its rows."""
+        header, body = wire.decode_header(message)
+        if header.kind is not Kind.BATCH:
+            return ()
+        place = header.device, header.epoch, header.seq_first
+        if self._messages.get(place) == message:
+            return self.values[place]
+
+        values = values_of(wire.decode_columns(header, body))
+        if place in self.values:
+            self.violation(f"{place} is used for two batches, {self.values[place][0]} and {values[0]}")
+        self._messages[place], self.values[place] = message, values
+        for value, rows in Counter(values).items():
+            places = self.places.setdefault(value, {})
+            places[place] = rows
+            if sum(places.values()) > self.rows[value]:
+                self.violation(f"batch {value} is doubled: it is in {list(places)}")
+        return values
+
+    def spooled(self, device: Device, messages: Iterable[bytes]) -> None:
+        """A spool has committed these messages."""
+        for message in messages:
+            device.disk.committed.update(self.numbered(message))
+
+    def excuse(self, values: Iterable[int], reason: str) -> None:
+        """Allow the rows with these values to be lost."""
+        for value in values:
+            self.excused.setdefault(value, reason)
 
     def answered(self, device: Device, value: int, refused: str) -> None:
         """A function is told that its batch is safe."""
@@ -125,11 +154,6 @@ class Checks:
             self.violation(f"batch {value} of {device.label} is refused: {refused}")
         self._world.note("%s accepts %s", device.label, value)
         self.accepted[value] = device.name
-
-    def disk_lost(self, device: Device, kept: set[int]) -> None:
-        """An older image takes the place of a device's disk."""
-        for value in device.disk.held - kept:
-            self.excused.setdefault(value, "its disk was replaced by an older image")
 
     def trimmed(self, device: Device, epoch: int, acknowledged: int) -> None:
         """A spool has deleted what is at or below an acknowledgement."""
@@ -190,9 +214,8 @@ class Checks:
             header, _ = try_decode_header(record.value)
             for place in _seqs(header):
                 self.forgotten.discard(place)
-                value = self.values.get(place)
-                if value is not None and place not in self.landed:
-                    self.excused.setdefault(value, "the log lost it after it was durable")
+                if place not in self.landed:
+                    self.excuse(self.values.get(place, ()), "the log lost it after it was durable")
         del self._states[number][offset + 1 :]
         self.oracle[number] = PartitionDedup.from_bytes(self._states[number][-1])
         for bridge in self._world.bridges:
@@ -206,9 +229,8 @@ class Checks:
         for record in part.records[first:end]:
             header, _ = try_decode_header(record.value)
             for place in _seqs(header):
-                value = self.values.get(place)
-                if value is not None and place not in self.landed:
-                    self.excused.setdefault(value, "the user's limit deleted it from the log")
+                if place not in self.landed:
+                    self.excuse(self.values.get(place, ()), "the user's limit deleted it from the log")
         self.counted_expired += end - first
 
     # The lake
@@ -260,10 +282,10 @@ class Checks:
     def _landed_readings(self, number: int, row: list[Any]) -> None:
         device, epoch, seq, index, value = row
         place = device, epoch, seq
-        _, indexes = self.landed.setdefault(place, (value, set()))
+        indexes = self.landed.setdefault(place, set())
         if index in indexes:
             self.violation(f"transaction {number} brings row {index} of {place} a second time")
-        if self.values.get(place) != value:
+        if self.values.get(place, ())[index : index + 1] != (value,):
             self.violation(
                 f"transaction {number} brings {place} with value {value}, accepted was {self.values.get(place)}"
             )
@@ -374,21 +396,17 @@ class Checks:
 
     def missing(self) -> list[int]:
         """Values of accepted batches that are neither in the lake nor accounted for."""
-        found = []
-        for value in self.accepted:
-            if value not in self.places:
-                found.append(value)
-                continue
-            place, rows = self.places[value]
-            landed = self.landed.get(place)
-            if landed is not None and len(landed[1]) == rows:
-                continue
-            if self._accounted(value, place) or value in self.excused:
-                continue
-            found.append(value)
-        return found
+        return [value for value in self.accepted if value not in self.excused and not self._is_complete(value)]
 
-    def _accounted(self, value: int, place: Seq) -> bool:
+    def _is_complete(self, value: int) -> bool:
+        places = self.places.get(value, {})
+        if sum(places.values()) < self.rows[value]:
+            return False
+        return all(
+            len(self.landed.get(place, ())) == len(self.values[place]) or self._accounted(place) for place in places
+        )
+
+    def _accounted(self, place: Seq) -> bool:
         """Whether the lake says what became of it, and it may have become that."""
         device, epoch, seq = place
         world = self._world
@@ -408,13 +426,11 @@ class Checks:
         for value in self.missing():
             if value not in self.places:
                 self.violation(f"batch {value} of {self.accepted[value]} was accepted, and no spool ever had it")
-            place, rows = self.places[value]
-            landed = len(self.landed.get(place, (0, set()))[1])
-            self.violation(f"batch {value} of {place} was accepted: {rows} rows, the lake has {landed}")
-        for value, rows in self.submitted_rows.items():
-            landed = sum(len(indexes) for landed_value, indexes in self.landed.values() if landed_value == value)
-            if landed != rows:
-                self.violation(f"batch {value} had {rows} rows, the lake has {landed} in all its parts")
+            places = self.places[value]
+            landed = sum(self.values[place][index] == value for place in places for index in self.landed.get(place, ()))
+            self.violation(
+                f"batch {value} of {min(places)} was accepted: {self.rows[value]} rows, the lake has {landed}"
+            )
         for (device, epoch), ranges in self.skipped.items():
             for first, last, reason, rows in ranges:
                 self._skipped_rightly(device, epoch, first, last, reason, rows)
@@ -423,12 +439,14 @@ class Checks:
         counted = 0
         for seq in range(first, last + 1):
             place = device, epoch, seq
-            value = self.values.get(place)
-            if place in self.landed and value not in self.excused:
+            values = self.values.get(place, ())
+            is_excused = bool(values) and all(value in self.excused for value in values)
+            if place in self.landed and not is_excused:
                 self.violation(f"{place} is skipped ({reason}), and it is in the lake")
-            if value is not None:
-                counted += self.places[value][1]
-                if reason == "LOST" and value not in self.excused:
-                    self.violation(f"{place} is recorded as lost, and nobody lost it")
+            if reason == "DAMAGED":
+                self.violation(f"{place} is recorded as damaged, and no disk has damaged it")
+            if reason == "LOST" and values and not is_excused:
+                self.violation(f"{place} is recorded as lost, and nobody lost it")
+            counted += len(values)
         if rows is not None and reason == "DROPPED" and rows != counted:
             self.violation(f"{device} {epoch}: skipped seqs {first} to {last} had {counted} rows, {rows} are reported")

@@ -1,22 +1,30 @@
 """Run the product's sender, uplink and spool on a simulated disk and connection.
 
 SQLite runs in memory, and the simulated disk holds an image of the last synced commit. A commit counts as synced only
-if the connection's `PRAGMA synchronous` says so, so a spool that omits the setting loses rows. `kill` keeps what was
-committed, and `lose_power` keeps what was synced.
+if the connection's `PRAGMA synchronous` says so, so a spool that omits the setting loses rows. A kill keeps what was
+committed and the recent file, which is a real file. A power cut keeps only what was synced.
+
+A commit whose sync fails is rolled back for the process. It is still complete in the write-ahead log, so it returns at
+the next start, unless a later commit has overwritten it.
 """
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 import sqlite3
+import tempfile
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition
-from edge_agent.spool_file import SpoolFile
+from edge_agent.spool.recent_file import RecentFile
+from edge_agent.spool.spool import NewBatch, Spool
+from edge_agent.spool_file import FILE_NAME, SpoolFile
 from edge_agent.uplink.mqtt_connection import (
     Connected,
     ConnectionEvent,
@@ -27,7 +35,7 @@ from edge_agent.uplink.reconnect import ReconnectPolicy
 from edge_agent.uplink.send_window import SendWindow, SendWindowSettings
 from edge_agent.uplink.sender import Sender
 from edge_agent.uplink.spool_writer import SubmittedBatch
-from edgewater.errors import EdgewaterError, StopError
+from edgewater.errors import StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.system.clock import ManualClock
@@ -38,7 +46,7 @@ from .links import Link, LinkConnection
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["Device", "Disk", "SimulatedSpoolFile", "body_of", "value_of"]
+__all__ = ["Device", "Disk", "SimulatedSpoolFile", "body_of", "values_of"]
 
 _AT_US = 1_700_000_000_000_000
 _NAME_BYTES_MAX = 60_000
@@ -57,10 +65,10 @@ def body_of(value: int, rows: int, pad: int) -> bytes:
     )
 
 
-def value_of(found: Sequence[Any]) -> int:
-    """The value of the columns that `body_of` made."""
-    (value,) = (column for column in found if column.name == "value")
-    return int(memoryview(value.buffers[0]).cast("B").cast("d")[0])
+def values_of(found: Sequence[Any]) -> tuple[int, ...]:
+    """Return the value of each row. They differ if batches of `body_of` were merged."""
+    (column,) = (column for column in found if column.name == "value")
+    return tuple(map(int, memoryview(column.buffers[0]).cast("B").cast("d")))
 
 
 @dataclass
@@ -69,37 +77,76 @@ class Disk:
 
     image: bytes = b""
     """What a loss of power leaves."""
-    held: set[int] = field(default_factory=set)
-    """Values of the batches that a spool on this disk has accepted."""
+    committed: set[int] = field(default_factory=set)
+    """The values of the batches that a spool on this disk has committed."""
+    failing_syncs: int = 0
+    """How many of the next commits fail at their sync."""
+
+
+def _create_sync_error() -> sqlite3.Error:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_IOERR_FSYNC, "SQLITE_IOERR_FSYNC"
+    return error
 
 
 class SimulatedSpoolFile(SpoolFile):
     """`SpoolFile` in memory; `directory` is the disk. The schema, the pragmas and the checks are the product's."""
 
     damage = ""
+    on_commit: Callable[[list[bytes]], None]
+    """Called with the messages that a commit has inserted."""
 
-    def __init__(self, directory: Any, device: str) -> None:
+    def __init__(self, directory: Any, device: str, *, exclusive: bool) -> None:
+        assert not exclusive, "no simulated disk is full"
         self.disk: Disk = directory
-        self.path = directory
+        self.path = Path(tempfile.gettempdir(), FILE_NAME)  # It is only named in errors.
         self._lock = -1
         self.database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False, timeout=0.0)
         if self.disk.image:
-            self.database.deserialize(self.disk.image)
+            # It is copied, because `serialize()` of a deserialized database leaves out the open transaction.
+            with closing(sqlite3.connect(":memory:")) as stored:
+                stored.deserialize(self.disk.image)
+                stored.backup(self.database)
         self._prepare(device)
         (synchronous,) = self.database.execute("PRAGMA synchronous").fetchone()
         self._syncs = synchronous >= 2
         self.saved = self.disk.image
         """What a power loss leaves; None: the present content."""
-        self._dirty = not self.disk.image
-        if self._dirty:
+        if not self.disk.image:
             self.saved = self.database.serialize()
+
+        self._inserted: list[bytes] = []
+        self._failed_commit: tuple[bytes, list[bytes]] | None = None
+        """The image and the new messages of the last commit, if its sync failed."""
+        self.database.create_function("note_insert", 1, self._inserted.append)
+        self.database.execute(
+            "CREATE TEMP TRIGGER inserts AFTER INSERT ON messages BEGIN SELECT note_insert(NEW.message); END"
+        )
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """As the product's."""
+        """Run the product's transaction, and fail its commit if the disk says so."""
+        self._inserted.clear()
+        changes_before = self.database.total_changes
         with super().transaction() as database:
             yield database
-        self._dirty = True
+            if not database.in_transaction or database.total_changes == changes_before:
+                return
+            if self.disk.failing_syncs:
+                self.disk.failing_syncs -= 1
+                self._failed_commit = database.serialize(), list(self._inserted)
+                raise _create_sync_error()
+
+        self._failed_commit = None
+        self.on_commit(self._inserted)
+
+    def recover_failed_commit(self) -> bytes | None:
+        """Return the image with the last commit if its sync failed. That commit then counts."""
+        if self._failed_commit is None:
+            return None
+        image, messages = self._failed_commit
+        self.on_commit(messages)
+        return image
 
     def content(self) -> bytes:
         """What was committed."""
@@ -111,33 +158,27 @@ class SimulatedSpoolFile(SpoolFile):
 
 
 class _Spool(Spool):
-    """Tells the world where each accepted batch stands, and what is trimmed."""
+    """Tells the world what is trimmed."""
 
-    placed: Callable[[int, int, int, int], None]
     trimmed: Callable[[int, int], None]
-    tentative: list[tuple[int, int, int, int]]
-    """Value, epoch, seq and rows of what is in a transaction under way."""
-
-    def _insert_batch(self, batch: NewBatch, epoch: int, seq: int, message: bytes, change: Any) -> None:
-        super()._insert_batch(batch, epoch, seq, message, change)
-        self.tentative.append((int(batch.function), epoch, seq, batch.rows))
 
     def trim(self, epoch: int, acknowledged: int) -> bool:
         self.trimmed(epoch, min(acknowledged, self._sessions.by_epoch[epoch].last_seq))
         return super().trim(epoch, acknowledged)
 
-    def append(self, batches: Sequence[NewBatch]) -> list[SpoolPosition | EdgewaterError]:
-        self.tentative = []
-        answers = super().append(batches)
-        self.settle()
-        return answers
 
-    def settle(self) -> None:
-        """Tell of what was under way and is in the file; also what the process was killed behind."""
-        for value, epoch, seq, rows in self.tentative:
-            if self._execute("SELECT 1 FROM messages WHERE epoch = ? AND seq_first <= ?", (epoch, seq)).fetchone():
-                self.placed(value, epoch, seq, rows)
-        self.tentative = []
+class _RecentFile(RecentFile):
+    """A recent file in the device's run folder. While that is full, a write stops halfway."""
+
+    def __init__(self, device: Device) -> None:
+        super().__init__(device.recent_path, device.label)
+        self._device = device
+
+    def _write(self, data: bytes) -> None:
+        if self._device.is_run_folder_full and data:
+            super()._write(data[: len(data) // 2])
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        super()._write(data)
 
 
 class Device(OfflineSender):
@@ -157,6 +198,13 @@ class Device(OfflineSender):
         self.points: list[list[Any]] = []
         self.doomed = False
         self.random = random.Random(f"{world.seed} {label}")
+        self.commit_interval_s = world.kind.commit_interval_s
+        self.recent_path = Path(world.run_folder.name, label)
+        self.is_run_folder_full = False
+        self.answered: set[int] = set()
+        """The values that were answered since the last power cut."""
+        self._unprotected: set[int] = set()
+        """Those answered since the agent began to report that it cannot write its recent file."""
         self.alive = False
         self.open()
 
@@ -168,19 +216,33 @@ class Device(OfflineSender):
             self.disk,  # type: ignore[arg-type]
             self.name, self.settings, self.clock, random_32=lambda: self.random.getrandbits(32),
         )  # fmt: skip
-        self.spool.tentative = []
-        self.spool.placed = lambda *place: world.checks.placed(self, *place)
         self.spool.trimmed = lambda epoch, acknowledged: world.checks.trimmed(self, epoch, acknowledged)
         self.file: SimulatedSpoolFile = self.spool._file  # type: ignore[assignment]
+        self.file.on_commit = lambda messages: world.checks.spooled(self, messages)
+        self.recent = _RecentFile(self)
         self.sender = Sender(
             self.spool,
             SendWindow(self.window_settings, self.random, lambda: self.random.randbytes(8)),
             ReconnectPolicy(parse_endpoints(self.brokers), "random", self.random, return_s=0),
             connect=self._connect,
             clock=self.clock,
-            answer=lambda token, refused: world.checks.answered(self, int(str(token)), refused),
+            answer=self._on_answer,
+            recent=self.recent,
+            commit_interval_s=self.commit_interval_s,
         )
         self.alive = True
+
+    def _on_answer(self, value: Any, refused: str) -> None:
+        self.world.checks.answered(self, value, refused)
+        self.answered.add(value)
+        if self.recent.problem:
+            self._unprotected.add(value)
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether a bridge has acknowledged everything that the functions have submitted."""
+        is_waiting = self.new or self.sender.spool_writer.unresolved_count or self.sender.intake.held_rows
+        return not is_waiting and self.spool.drained
 
     def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:
         if self.link is None:
@@ -195,13 +257,17 @@ class Device(OfflineSender):
             events.append(Connected(self.connection))
         new, self.new = self.new, []
         self.sender.run_once([*new, *events])
+        if not self.recent.problem:
+            self._unprotected.clear()
 
-    def submit(self, value: int, lot: random.Random) -> None:
-        """A function has rows."""
+    def submit(self, value: int, lot: random.Random, *, priority: int, wait_s: float) -> None:
+        """One of two functions has rows."""
         rows = lot.randrange(1, 3)
         pad = lot.randrange(0, 400)
-        batch = NewBatch("readings", rows, body_of(value, rows, pad), str(value), bytes(8), lot.randrange(1, 3))
-        self.new.append(SubmittedBatch(value, batch))
+        function = f"function-{lot.randrange(2)}"
+        batch = NewBatch("readings", rows, body_of(value, rows, pad), function, bytes(8), priority)
+        self.world.checks.rows[value] = rows
+        self.new.append(SubmittedBatch(value, batch, wait_s))
 
     def receive(self, payload: bytes) -> None:
         """An acknowledgement message arrives."""
@@ -216,13 +282,26 @@ class Device(OfflineSender):
             return
         self.alive = False
         self._drop_connection()
-        self.spool.settle()
-        self.disk.image = self.file.durable() if power else self.file.content()
+        self.disk.image = self.file.recover_failed_commit() or (self.file.durable() if power else self.file.content())
+        self.recent.close()
         self.spool.close()
+
+        self.world.checks.excuse(self._unprotected - self.disk.committed, "it was killed with a full run folder")
+        self._unprotected.clear()
+        if power:
+            self.wipe_run_folder()
+
+    def wipe_run_folder(self) -> None:
+        """Empty the run folder, as a boot does. Rows that were never committed may be lost with it."""
+        self.recent_path.unlink(missing_ok=True)
+        self.is_run_folder_full = False
+        if self.commit_interval_s or self.world.kind.wait_s:
+            self.world.checks.excuse(self.answered - self.disk.committed, "the power failed before its commit")
+        self.answered.clear()
 
     def image(self) -> Disk:
         """A copy of the disk as it is."""
-        return Disk(self.file.content(), set(self.disk.held))
+        return Disk(self.file.content(), set(self.disk.committed))
 
     def restart(self) -> None:
         """A new process on the disk."""

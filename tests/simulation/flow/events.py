@@ -30,6 +30,7 @@ __all__ = ["BY_NAME"]
 
 TABLES_MAX = 8
 _CLONES_MAX = 2
+_DEVICE_PLACES = ("", "agent.spool", "agent.send", "agent.trim", "agent.recent", "agent.save")
 _BRIDGE_PLACES = ("", "bridge.move", "bridge.append", "bridge.checkpoint")
 _WORKER_PLACES = ("", "worker.", "store put", "store link", "store commit", "store sync")
 """Where a process is killed or stopped: at any point, or at one of those whose names begin so."""
@@ -49,7 +50,7 @@ def accept(world: World, lot: random.Random) -> None:
     device = lot.choice(world.devices)
     for _ in range(lot.randrange(1, 4)):
         world.values += 1
-        device.submit(world.values, lot)
+        device.submit(world.values, lot, priority=lot.randrange(1, 3), wait_s=world.kind.wait_s)
     world.device_turns(device)
 
 
@@ -196,10 +197,62 @@ def kill_device(world: World, lot: random.Random) -> None:
     """kill -9, now or at some point of its work; or its power fails."""
     device = lot.choice(world.devices)
     if lot.random() < 0.6:
-        place = lot.choice(("", "agent.spool", "agent.send", "agent.trim"))
-        device.points = [[lot.randrange(1, 6), "kill", 0.0, place]]
+        device.points = [[lot.randrange(1, 6), "kill", 0.0, lot.choice(_DEVICE_PLACES)]]
     else:
         world.device_killed(device, power=lot.random() < 0.5)
+
+
+@_event
+def kill_busy_device(world: World, lot: random.Random) -> None:
+    """A device catches up, so that its batches are live. Then its own faults come close together, up to a kill.
+
+    Single events rarely get there, because a failed commit is repeated within a moment."""
+    device = lot.choice(world.devices)
+    priority = lot.randrange(1, 3)
+    interval_s = min(device.commit_interval_s, 1.0)
+
+    def submit(wait_s: float) -> None:
+        world.values += 1
+        device.submit(world.values, lot, priority=priority, wait_s=wait_s)
+        world.device_turns(device)
+
+    def pass_interval() -> None:
+        world.clock.advance(interval_s)
+        device.clock.advance(interval_s)
+        world.device_turns(device)
+
+    submit(0.0)
+    for _ in range(2):
+        pass_interval()
+        world.run_bridges(settling=False)
+
+    for _ in range(lot.randrange(1, 4)):
+        fault = lot.choice(("none", "sync", "run folder", "link", "crash point"))
+        submit(lot.choice((0.0, interval_s)))
+        if fault == "sync":
+            device.disk.failing_syncs = 1
+        elif fault == "run folder":
+            device.is_run_folder_full = not device.is_run_folder_full
+        elif fault == "crash point":
+            device.points = [[lot.randrange(1, 3), "kill", 0.0, lot.choice(_DEVICE_PLACES)]]
+        pass_interval()
+        submit(0.0)
+        if fault == "link":
+            world.up.clear()
+    world.device_killed(device, power=lot.random() < 0.2)
+
+
+@_event
+def fail_sync(world: World, lot: random.Random) -> None:
+    """The next commits of a device fail at their sync."""
+    lot.choice(world.devices).disk.failing_syncs = lot.randrange(1, 4)
+
+
+@_event
+def fill_run_folder(world: World, lot: random.Random) -> None:
+    """A device's run folder becomes full, or has room again."""
+    device = lot.choice(world.devices)
+    device.is_run_folder_full = not device.is_run_folder_full
 
 
 @_event
@@ -215,15 +268,15 @@ def restore(world: World, lot: random.Random) -> None:
     if not world.images:
         return
     index, image = lot.choice(world.images)
-    disk = Disk(image.image, set(image.held))
+    disk = Disk(image.image, set(image.committed))
     if lot.random() < 0.5 and world.clones < _CLONES_MAX:
         world.clones += 1
         world.note("a clone of d%s starts", index)
         world.devices.append(Device(world, index, disk, f"d{index}-clone{world.clones}"))
         return
     device = lot.choice([device for device in world.devices if device.index == index])
-    world.checks.disk_lost(device, disk.held)
-    device.kill(power=False)
+    device.kill(power=True)
+    world.checks.excuse(device.disk.committed - disk.committed, "its disk was replaced by an older image")
     device.disk = disk
     device.restart()
 

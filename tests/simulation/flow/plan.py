@@ -60,7 +60,8 @@ NORMAL = {
 }  # fmt: skip
 FAULTS = {
     "lose": 1.0, "double": 1.0, "reorder": 1.0, "cut": 0.5, "broker": 0.2, "garbage": 0.3,
-    "kill_device": 0.6, "copy": 0.5, "restore": 0.5, "clock": 0.3, "month": 0.1,
+    "kill_device": 0.6, "kill_busy_device": 0.3, "fail_sync": 0.5, "fill_run_folder": 0.4,
+    "copy": 0.5, "restore": 0.5, "clock": 0.3, "month": 0.1,
     "kill_bridge": 0.7, "pause_bridge": 1.0, "cut_bridge": 0.6, "divide": 0.3,
     "append_fails": 0.8, "zombie": 1.5, "foreign": 0.8, "kill_log": 0.3, "power_log": 0.4, "rewind": 0.3,
     "upkeep": 1.2, "expire": 0.6, "table": 1.0,
@@ -146,6 +147,9 @@ def kind_of(seed: int, focus: Sequence[str] = ()) -> tuple[Kind, dict[str, float
         grouped=lot.random() < 0.5,
         retention="expire" in weights,
         slow_link=seed % 10 == 9,
+        commit_interval_s=lot.choice((0.0, 0.2, 1.0, 1.0, 10.0)),
+        wait_s=lot.choice((0.0, 0.0, 0.0, 0.0, 3.0)),
+        last_kill=seed % 5 == 1,
     )
     if kind.grouped:
         kind = replace(kind, weights=lot.choice(BRIDGE_WEIGHTS))
@@ -252,6 +256,9 @@ def run(kind: Kind, events: Sequence[Event], *, trace: bool = False) -> Result:
             world.happen(name, number)
         world.settle()
         world.checks.end()
+        if kind.last_kill and not world.clones:
+            world.check_epochs_close_after_kill()
+            world.checks.end()
         if kind.slow_link:
             SlowLinkRun(world).run()
             world.settle()

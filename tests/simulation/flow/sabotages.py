@@ -32,6 +32,8 @@ class Sabotage:
 
 SPOOL = "edge_agent.spool.spool:Spool."
 SENDER = "edge_agent.uplink.sender:Sender."
+INTAKE = "edge_agent.uplink.intake:BatchIntake."
+RECOVERY = "edge_agent.uplink.intake:restore_recent_batches"  # The name that its caller has imported.
 UPLINK = "edge_agent.uplink.send_window:SendWindow."
 FAILOVER = "edge_agent.uplink.broker_failover:BrokerFailover."
 QUEUE = "edge_agent.uplink.send_queue:SendQueue."
@@ -92,6 +94,26 @@ SABOTAGES = (
         "the spool's commit is synced",
         (Edit("edge_agent.spool_file:SpoolFile._prepare", "PRAGMA synchronous = FULL", "PRAGMA synchronous = NORMAL"),),
         focus=("kill_device",),
+    ),
+    Sabotage(
+        "a held batch is in the recent file before its function is answered",
+        (Edit(f"{INTAKE}_hold", "self._recent.append([held])", "pass"),),
+        focus=("kill_device",),
+    ),
+    Sabotage(
+        "a held batch that was committed is not recovered again",
+        (Edit(RECOVERY, "marks.get(record.mark_name, 0)", "0"),),
+        focus=("kill_busy_device",),
+    ),
+    Sabotage(
+        "a live batch is recovered from the recent file",
+        (Edit(RECOVERY, "spool.unsaved.add(record)", "pass"),),
+        focus=("kill_busy_device",),
+    ),
+    Sabotage(
+        "no batch is live after a failed commit",
+        (Edit(f"{SPOOL}can_append_unsaved", "self._file.has_failed_commit or self.disk_problem", "False"),),
+        focus=("kill_busy_device", "kill_busy_device"),
     ),
     Sabotage(
         "what the spool drops becomes a gap record",

@@ -63,6 +63,7 @@ class SlowLinkRun:
         device.settings = SpoolSettings(compress=False)
         device.window_settings = SendWindowSettings()
         device.brokers = self._random.choice(("mqtt://a", "mqtt://a,mqtt://b"))
+        device.commit_interval_s = float(world.seed % 20 < 10)
         scenarios = [self._backlog, self._large_batch, self._large_row, self._late_bridge]
         scenarios += [self._withheld_puback, self._useless_link]
         for scenario in self._random.sample(scenarios, len(scenarios)):
@@ -120,7 +121,7 @@ class SlowLinkRun:
         sender = self._device.sender
         self._wait(lambda: "no rows were delivered" in sender.status.last_error, _RECOVERY_S, "no problem is reported")
         self._link.resets_on_batch = False
-        self._wait(lambda: sender.spool.drained, _RECOVERY_S, "rows are still waiting")
+        self._wait(lambda: self._device.is_drained, _RECOVERY_S, "rows are still waiting")
         if sender.status.last_error or sender.delivery.stalled:
             self._fail("the problem is still reported after the repair")
 
@@ -132,15 +133,17 @@ class SlowLinkRun:
 
     def _expect_urgent_row(self, limit_s: float) -> None:
         self._submit(priority=0)
-        self._step()
-        (session,) = (session for session in self._device.spool.active_sessions if session.priority == 0)
-        self._wait(lambda: session.acknowledged > 0, limit_s - _STEP_S, "a row of priority 0 is still waiting")
+
+        def is_acknowledged() -> bool:
+            return any(session.priority == 0 and session.acknowledged for session in self._device.spool.active_sessions)
+
+        self._wait(is_acknowledged, limit_s, "a row of priority 0 is still waiting")
 
     def _expect_delivery(self, repeats: int = 0) -> None:
         limit_s = (1.5 + repeats) * self._transfer_s + (_RECOVERY_S if repeats else URGENT_S)
         self._step()
         elapsed_s = self._world.clock.monotonic_s() - self._started_at_s
-        self._wait(lambda: self._device.spool.drained, limit_s - elapsed_s, "rows are still waiting")
+        self._wait(lambda: self._device.is_drained, limit_s - elapsed_s, "rows are still waiting")
         factor = self._link.carried_bytes / self._submitted_bytes
         if not repeats:
             # Duplicates may still be queued.
@@ -160,7 +163,7 @@ class SlowLinkRun:
         value = self._world.values
         batch = NewBatch("readings", rows, body_of(value, rows, pad), str(value), priority=priority)
         self._submitted_bytes += len(batch.body)
-        self._world.checks.submitted_rows[value] = rows
+        self._world.checks.rows[value] = rows
         self._device.new.append(SubmittedBatch(value, batch))
 
     def _wait(self, condition: Callable[[], bool], limit_s: float, failure: str) -> None:

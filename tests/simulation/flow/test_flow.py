@@ -65,7 +65,7 @@ def test_simulation_exercises_every_kind_of_fault() -> None:
         patch.setattr(plan, "World", Seen)
         happened = {name for seed in range(15) for name, _ in run_seed(seed).events}
         happened |= {name for seed in range(10) for name, _ in run_seed(seed, ("rewind", "table")).events}
-        happened |= {name for seed in range(18, 23) for name, _ in run_seed(seed, ("expire",)).events}
+        happened |= {name for seed in range(18, 23) for name, _ in run_seed(seed, ("expire", "month")).events}
     assert set(FAULTS) <= happened
     for world in worlds:
         for name, count in world.checks.outcomes.items():
@@ -147,4 +147,4 @@ def test_violation_report_has_the_seed_and_only_the_necessary_events() -> None:
     text = str(found)
     assert text.startswith("seed 0: ")
     assert f"after {len(found.events)} events:" in text
-    assert "-- accept" in text
+    assert "d0 accepts 1" in text

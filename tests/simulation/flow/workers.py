@@ -35,7 +35,7 @@ from tests.simulation.lake_transaction.operations import Channel
 from tests.simulation.lake_transaction.storage import SimulatedStorage
 from tests.support.fakes.fake_log import FakeLogClient
 
-from .devices import value_of
+from .devices import values_of
 from .fibers import FiberExecutor, KilledError, running
 
 if TYPE_CHECKING:
@@ -100,9 +100,9 @@ def process_as_lists(
     for group in decoded.groups.values():
         for batch in group.batches:
             header = batch.header
-            value = value_of(batch.columns)
-            rows += [[header.device, header.epoch, header.seq_first, index, value] for index in range(header.rows)]
-            sums.append([header.rows, value * header.rows])
+            values = values_of(batch.columns)
+            rows += [[header.device, header.epoch, header.seq_first, *numbered] for numbered in enumerate(values)]
+            sums.append([header.rows, sum(values)])
             result.batches += 1
     letters = [
         [

@@ -7,7 +7,8 @@ randomness comes from the run's seed. The same events always give the same trace
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, ClassVar
@@ -54,6 +55,12 @@ class Kind:
     """Whether the user limits the log's bytes, landed or not."""
     slow_link: bool = False
     """Whether the run ends with the scenarios of `slow_link.py`."""
+    commit_interval_s: float = 0.0
+    """The agents' setting. Without it and `wait_s`, each batch is committed before its answer."""
+    wait_s: float = 0.0
+    """How long rows wait for others, as on a metered link."""
+    last_kill: bool = False
+    """Whether the run ends with `check_epochs_close_after_kill`."""
 
 
 class World:
@@ -89,6 +96,7 @@ class World:
         self.group = Group()
         self.checks = Checks(self)
         self.store = Store(kind.directory, self.checks.recorded, self.checks.committed)
+        self.run_folder = tempfile.TemporaryDirectory(prefix="edgewater-flow-")
         self.devices = [Device(self, index, Disk(), f"d{index}") for index in range(DEVICES)]
         self.clones = 0
         self.bridges = [Bridge(self, index, weight) for index, weight in enumerate(kind.weights)]
@@ -165,6 +173,8 @@ class World:
 
     def carry_up(self, device: Device, topic: str, payload: bytes) -> None:
         """Onto the broker's queue."""
+        if "/batch/" in topic:
+            self.checks.numbered(payload)
         self.up.append((topic, payload))
 
     # Events
@@ -251,7 +261,7 @@ class World:
 
     # The end
 
-    def settle(self) -> None:
+    def settle(self, is_done: Callable[[], bool] = lambda: True) -> None:
         """No more faults: everything has to arrive within SETTLE_S, and every shard where the last table wants it."""
         self.note("-- no more faults")
         lot = random.Random(f"{self.seed} settle")
@@ -264,6 +274,8 @@ class World:
             worker.unreachable_calls = worker.storeless_calls = 0
         for device in self.devices:
             device.points.clear()
+            device.disk.failing_syncs = 0
+            device.is_run_folder_full = False
         first, second = self.workers
         with self.acting(second):
             second.assign([])
@@ -274,13 +286,33 @@ class World:
         while self.clock.monotonic_s() < until_s:
             before = self._progress()
             self.round(lot, settling=True)
-            if self._at_rest():
+            if self._at_rest() and is_done():
                 return
             pause_s = 0.05 if self._progress() != before else min(2.0, pause_s * 1.5)
             self.clock.advance(pause_s)
             for device in self.devices:
                 device.clock.advance(max(0.0, self.clock.monotonic_s() - device.clock.monotonic_s()))
         self.checks.violation(f"not at rest {SETTLE_S:g} s after the last fault: {self._unrest()}")
+
+    def check_epochs_close_after_kill(self) -> None:
+        """Kill a device whose disk may not know its last seqs. The log must still get a close that counts."""
+        lot = random.Random(f"{self.seed} last kill")
+        device = lot.choice(self.devices)
+        for _ in range(4):
+            self.values += 1
+            device.submit(self.values, lot, priority=1, wait_s=0.0)
+            self.settle()
+
+        epochs = [session.epoch for session in device.spool.active_sessions]
+        self.device_killed(device, power=lot.random() < 0.5)
+        self.settle(lambda: not device.spool.list_sessions())
+
+        shard = shard_of(device.name)
+        dedup = self.checks.oracle[self.log.tables()[-1].partitions[shard]]
+        states = dedup._shards[shard].devices[device.name].epochs
+        for epoch in epochs:
+            if not states[epoch].closed_at_ms:
+                self.checks.violation(f"epoch {epoch} of {device.label} is drained, and the log keeps it open")
 
     def _progress(self) -> tuple[int, ...]:
         ends = [part.synced for part in self.log.parts.values()]
@@ -324,7 +356,7 @@ class World:
             self.arrive(*self.down.pop(0))
 
     def _unrest(self) -> str:
-        held = {device.label: device.spool.batches for device in self.devices if not device.spool.drained}
+        held = {device.label: device.spool.batches for device in self.devices if not device.is_drained}
         waiting = {
             device.label: len(device.new) + device.sender.spool_writer.unresolved_count for device in self.devices
         }
@@ -346,9 +378,7 @@ class World:
         )
 
     def _at_rest(self) -> bool:
-        if self.up or any(
-            each.new or each.sender.spool_writer.unresolved_count or not each.spool.drained for each in self.devices
-        ):
+        if self.up or not all(device.is_drained for device in self.devices):
             return False
         service = self.workers[0].service
         partitions = service._assignment.partitions if service is not None else {}
@@ -372,7 +402,9 @@ class World:
             worker.kill()
         for device in self.devices:
             if device.alive:
+                device.recent.close()
                 device.spool.close()
+        self.run_folder.cleanup()
 
 
 def _device_names(shards: int) -> list[str]:

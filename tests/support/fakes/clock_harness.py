@@ -7,13 +7,13 @@ from pathlib import Path
 
 from edge_agent.clock.correction import ClockCorrector, create_clock_corrector
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
-from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import columns, wire
 from edgewater.system.clock import Clock
 from edgewater.system.wall_clock.sync_check import EARLIEST_US, ClockEvidence
 from tests.support.fakes.uplink_harness import Device, UplinkHarness
 
 WAIT_S = 3.0
+COMMIT_INTERVAL_S = 1.0
 JITTER_US = 50
 """Two clocks are not read at the same moment."""
 DAY_S = 86_400
@@ -68,10 +68,13 @@ class Clocks:
 class ClockHarness(UplinkHarness):
     """The uplink's harness with such a machine, and functions that hold their rows back for a while."""
 
+    value_column = "true"
+
     def __init__(self, directory: Path, seed: int) -> None:
         self._clocks: Clocks | None = None
         self.in_hand: list[NewBatch] = []
-        super().__init__(directory, seed, SpoolSettings(ledger=True))
+        self._rows_at_risk = 0
+        super().__init__(directory, seed, SpoolSettings(ledger=True), commit_interval_s=COMMIT_INTERVAL_S)
 
     @property
     def clocks(self) -> Clocks:
@@ -80,6 +83,10 @@ class ClockHarness(UplinkHarness):
             self.clock.jump((EARLIEST_US - self.clock.time_us()) / 1e6 + YEAR_S)
             self._clocks = Clocks(self)
         return self._clocks
+
+    @property
+    def boot_id(self) -> str:
+        return self.clocks.boot
 
     def device_clock(self) -> Clock:
         return self.clocks
@@ -122,9 +129,8 @@ class ClockHarness(UplinkHarness):
 
     def hand_over(self, device: Device) -> None:
         """The agent gets what the functions have."""
-        things = [SubmittedBatch(None, each) for each in self.in_hand]
-        self.in_hand = []
-        device.sender.run_once(things)
+        batches, self.in_hand = self.in_hand, []
+        self.submit(device, batches)
 
     def kill(self, device: Device) -> None:
         """The functions die with the agent."""
@@ -136,8 +142,17 @@ class ClockHarness(UplinkHarness):
         self.clocks.set()
 
     def reboot(self, device: Device) -> None:
-        """Power was lost."""
+        """Cut the power. The recent file stays, but it is from another boot."""
         self.in_hand = []
+        self._rows_at_risk += device.sender.intake.held_rows + device.spool.unsaved.rows
         device.kill()
         self.clocks.reboot()
         device.open()
+        for session in device.spool.list_sessions():
+            self.last_saved_seqs.setdefault(session.epoch, session.last_seq)
+
+    def check_rows(self) -> None:
+        """After `finish`, assert that each answered row has arrived once, unless it was in memory at a power cut."""
+        arrived = self.bridge.count_values(self.value_column)
+        assert not arrived - self.answered, "rows are doubled"
+        assert (self.answered - arrived).total() <= self._rows_at_risk, "rows are lost"

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import random
 import shutil
+from collections import Counter
 from pathlib import Path
 
 from edge_agent.clock.correction import ClockCorrector
-from edge_agent.spool.spool import Spool, SpoolSettings, read_ledger
+from edge_agent.spool.recent_file import RecentFile
+from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings, read_ledger
 from edge_agent.uplink.mqtt_connection import (
     Connected,
     MessageReceived,
@@ -23,9 +25,10 @@ from edge_agent.uplink.sender import Sender
 from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater import limits
 from edgewater.protocol import acknowledgements
+from edgewater.protocol.batch_to_rows import decode_column_values, decode_rows
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.load_balancing import parse_endpoints
-from edgewater.protocol.wire import Kind, decode_header
+from edgewater.protocol.wire import Kind, batch_body, decode_body, decode_header
 from edgewater.system.clock import Clock, ManualClock
 from tests.support.data.spooled import DEVICE, batch
 from tests.support.fakes.offline_sender import OfflineSender
@@ -80,6 +83,15 @@ class Bridge:
         marks = tuple((epoch, self.dedup.acknowledged(DEVICE, epoch)) for epoch in sorted(self._epochs)[-64:])
         return acknowledgements.encode(acknowledgements.make_acknowledgement(self._nonce, marks, 0))
 
+    def count_values(self, column: str) -> Counter[float]:
+        """Return how many accepted rows have each value in `column`."""
+        counts: Counter[float] = Counter()
+        for header, body in map(decode_header, self.accepted.values()):
+            if header.kind is Kind.BATCH:
+                rows = decode_rows(batch_body(header, body), header.rows)
+                counts.update(row[column] for row in rows if column in row)
+        return counts
+
 
 class Device(OfflineSender):
     """The real sender with a spool in `directory`."""
@@ -97,30 +109,47 @@ class Device(OfflineSender):
         self.spool = Spool(
             self.directory, DEVICE, harness.spool_settings, clock, random_32=lambda: harness.random.getrandbits(32)
         )
+        self.recent = RecentFile(self.directory / "recent", f"{harness.boot_id} {self.directory}")
         self.sender = Sender(
             self.spool,
             SendWindow(SendWindowSettings(unacked_bytes_max=8000), harness.random, lambda: harness.random.randbytes(8)),
             ReconnectPolicy(parse_endpoints("mqtt://a,mqtt://b"), "random", harness.random),
             connect=self._connect,
             clock=clock,
-            answer=lambda _token, _refused: None,
+            answer=harness.on_answer,
+            recent=self.recent,
+            commit_interval_s=harness.commit_interval_s,
             clock_keeper=harness.clock_keeper(self.spool),
         )
 
     def kill(self) -> None:
-        """Simulate SIGKILL. Only what the spool has committed survives."""
+        """Simulate SIGKILL. Only the spool's commits and the recent file survive."""
         self._drop_connection()
+        self.recent.close()
         self.spool.close()
 
 
 class UplinkHarness:
-    """A device, its clones, a bridge and the network. All randomness comes from `seed`."""
+    """A device, its clones, a bridge and the network. All randomness comes from `seed`.
 
-    def __init__(self, directory: Path, seed: int, settings: SpoolSettings, *, faults: float = 0.3) -> None:
+    Without `commit_interval_s`, each batch is committed before it is answered.
+    """
+
+    value_column = "value"
+    """The column by which `answered` tells rows apart."""
+
+    def __init__(
+        self, directory: Path, seed: int, settings: SpoolSettings, *, faults: float = 0.3, commit_interval_s: float = 0
+    ) -> None:
         self.random = random.Random(seed)
         self.clock = ManualClock()
         self.spool_settings = settings
         self.faults = faults
+        self.commit_interval_s = commit_interval_s
+        self.answered: Counter[float] = Counter()
+        """How many rows with each value were answered, of the batches that were submitted with `submit`."""
+        self.last_saved_seqs: dict[int, int] = {}
+        """For each epoch that a power cut has ended, the last seq that was on the disk."""
         self.bridge = Bridge()
         self.up: list[tuple[str, bytes]] = []
         self.down: list[bytes] = []
@@ -129,6 +158,20 @@ class UplinkHarness:
         self._batch_count = 0
         self.device = Device(self, directory / "device")
         self.others: list[Device] = []
+
+    @property
+    def boot_id(self) -> str:
+        """The device's boot. It never changes unless a subclass overrides this property."""
+        return "boot"
+
+    def submit(self, device: Device, batches: list[NewBatch]) -> None:
+        device.sender.run_once([SubmittedBatch(new, new) for new in batches])
+
+    def on_answer(self, token: object, refused: str) -> None:
+        assert not refused
+        if isinstance(token, NewBatch):
+            columns = {column.name: column for column in decode_body(token.body, token.rows)}
+            self.answered.update(decode_column_values(columns[self.value_column]))
 
     def device_clock(self) -> Clock:
         """Return the device's clock. It is correct unless a subclass overrides this method."""
@@ -174,12 +217,12 @@ class UplinkHarness:
     def append(self, device: Device) -> None:
         """Submit a few batches with random priorities."""
         count = self.random.randrange(1, 4)
-        submissions = []
+        batches = []
         for _ in range(count):
             self._batch_count += 1
             new = batch(float(self._batch_count), priority=self.random.randrange(3), pad=self.random.randrange(0, 900))
-            submissions.append(SubmittedBatch(None, new))
-        device.sender.run_once(submissions)
+            batches.append(new)
+        self.submit(device, batches)
 
     def turn(self, device: Device) -> None:
         """Let the sender do the work that is due."""
@@ -265,7 +308,9 @@ class UplinkHarness:
             self.clock.advance(0.1)
             self.check()
             if not self.up and all(
-                device.spool.drained and all(epoch.own for epoch in device.spool.list_sessions())
+                device.spool.drained
+                and not device.sender.intake.held_rows
+                and all(epoch.own for epoch in device.spool.list_sessions())
                 for device in [self.device, *self.others]
             ):
                 return
@@ -276,7 +321,8 @@ class UplinkHarness:
     def ledgers(self) -> tuple[dict[tuple[int, int], bytes], set[tuple[int, int]]]:
         """Return every batch that any spool accepted, by (epoch, seq), and the keys whose delivery is guaranteed.
 
-        There is no guarantee for a spool that was replaced by an older image. Fail if two batches share a key.
+        There is no guarantee for a spool that was replaced by an older image, or for a batch that was not on the disk
+        at a power cut. Fail if two batches share a key.
         """
         messages: dict[tuple[int, int], bytes] = {}
         promised = set()
@@ -286,11 +332,13 @@ class UplinkHarness:
                 header, _ = decode_header(message)
                 key = header.epoch, header.seq_first
                 assert messages.setdefault(key, message) == message, f"{key} was used for two batches"
-                if directory in living:
+                was_saved = header.seq_first <= self.last_saved_seqs.get(header.epoch, header.seq_first)
+                if directory in living and (was_saved or key in self.bridge.accepted):
                     promised.add(key)
         return messages, promised
 
     def close(self) -> None:
         """Close the spools."""
         for device in [self.device, *self.others]:
+            device.recent.close()
             device.spool.close()
