@@ -1,11 +1,11 @@
-"""Measure the spool's daily flash writes and syncs at 10 readings per second, for several settings.
+"""Measure the spool's daily flash writes and syncs at 10 readings per second, on several links and beside a release.
 
-    python benchmarks/flash_writes.py [--quick]
+    python benchmarks/flash_writes.py [--quick] [--release COMMIT]
 
-The real sender and spool run in simulated time with a bridge that replies after 50 ms, so the write-ahead log is
-checkpointed as often as in real use. As root, the spool is on a 64 MiB ext4 loop device whose counters include the
-journal. Otherwise the process's write counter is used, which excludes the journal. Every accepted batch is checked to
-be in the spool or acknowledged.
+The real sender and spool run for two simulated hours, so the write-ahead log is checkpointed as in real use. As root,
+the spool is on a 64 MiB ext4 loop device whose counters include the journal. Otherwise the process's write counter is
+used, which excludes the journal. The recent file is in memory, as on an installed device. Every accepted row is checked
+to be in the spool or acknowledged. The bytes sent are those of the batches, without MQTT and TCP.
 
 No SD card was measured. Inside a card, a small write sometimes costs a whole erase block.
 """
@@ -14,19 +14,23 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
+import math
 import os
 import random
 import subprocess
 import sys
 import tempfile
 from array import array
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.append(str(Path(__file__).resolve().parents[1]))  # A release on PYTHONPATH comes first.
 
-from benchmarks.support.measure import row
+from benchmarks.support.measure import print_table
 from edge_agent.functions.rows.readings_collector import encode_readings_batch
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
 from edge_agent.uplink.mqtt_connection import Connected, MessageReceived
@@ -39,27 +43,39 @@ from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import decode_header
 from edgewater.system.clock import ManualClock
 from tests.support.fakes.fake_connection import FakeConnection
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
+HAS_RECENT_FILE = "wait_s" in SubmittedBatch.__dataclass_fields__
+"""Up to 0.9, rows waited in their function's process for the whole interval."""
 FUNCTIONS = 5
 READINGS_PER_S = 10
-ANSWER_S = 0.05
 IMAGE_BYTES = 64 * 1024 * 1024
-COMMITS = 1000
-"""Of each function and profile: enough for the write-ahead log to be copied back several times."""
+SIMULATED_S = 7200
+_TICK_S = 0.25
 _SECTOR_BYTES = 512
 _NONCE = b"noncenon"
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Settings of the agent that matter here."""
+    """An agent's intervals, and the time after which a bridge acknowledges a batch, which is None while offline."""
 
+    label: str
     flush_interval_s: float
     commit_interval_s: float
+    answer_s: float | None = _TICK_S
+    send_interval_s: float = 0.0
 
 
-PROFILES = (Profile(0.2, 0.0), Profile(0.2, 1.0), Profile(1.0, 1.0), Profile(10.0, 10.0), Profile(60.0, 60.0))
-"""The second is the default, the fourth what `edgewater agent install` writes."""
+_INSTALLED_FLUSH_S = 1.0 if HAS_RECENT_FILE else 10.0
+PROFILES = (
+    Profile("installed, online", _INSTALLED_FLUSH_S, 10.0),
+    Profile("installed, offline", _INSTALLED_FLUSH_S, 10.0, answer_s=None),
+    Profile("installed, acknowledgements take 12 s", _INSTALLED_FLUSH_S, 10.0, answer_s=12.0),
+    Profile("installed, `send_interval_s = 10`", _INSTALLED_FLUSH_S, 10.0, send_interval_s=10.0),
+    Profile("installed, `send_interval_s = 300`", _INSTALLED_FLUSH_S, 10.0, send_interval_s=300.0),
+    Profile("the defaults of `agent run`, online", 0.2, 1.0),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,104 +127,142 @@ def _of_the_device(name: str, mounted: Path) -> Written:
 
 
 class Device:
-    """An agent's sender over a spool in `folder`, with functions and a bridge in simulated time."""
+    """An agent's sender with a spool in `folder`, and with functions and a bridge in simulated time."""
 
-    def __init__(self, folder: Path, profile: Profile) -> None:
+    def __init__(self, folder: Path, run_folder: Path, profile: Profile) -> None:
         self.clock = ManualClock()
-        self.accepted = 0
+        self.accepted_rows = 0
+        self.sent_bytes = 0
         self._profile = profile
-        self._acknowledged = (0, 0)
-        self._answer_at_s: float | None = None
+        self._answers: deque[tuple[float, tuple[int, int] | None]] = deque()
+        """When the bridge answers, and with which epoch and seq."""
+        self._acknowledged: dict[int, int] = {}
+
+        interval_s = profile.send_interval_s or profile.flush_interval_s
+        handover_s = min(profile.flush_interval_s, 1.0) if HAS_RECENT_FILE else interval_s
+        self._wait_s = interval_s - handover_s
+        self._batch_rows = max(1, round(READINGS_PER_S / FUNCTIONS * handover_s))
+        self._batch_interval_s = self._batch_rows * FUNCTIONS / READINGS_PER_S
+        self._due_at_s = [self._batch_interval_s * (number + 1) / FUNCTIONS for number in range(FUNCTIONS)]
+        self._start_s = self.clock.monotonic_s()
+
         generator = random.Random(1)
-        settings = SpoolSettings(reserve=True)
-        self.spool = Spool(folder, "flash", settings, self.clock, random_32=lambda: generator.getrandbits(32))
-        self._sender = Sender(
+        self._temperatures = random.Random(2)
+        self.settings = SpoolSettings(reserve=True)
+        self.spool = Spool(folder, "flash", self.settings, self.clock, random_32=lambda: generator.getrandbits(32))
+        self.sender = Sender(
             self.spool, SendWindow(SendWindowSettings(), generator, lambda: _NONCE),
             ReconnectPolicy(parse_endpoints("mqtt://a"), "random", generator),
-            connect=lambda url, _deliver: FakeConnection(url, self._carry), clock=self.clock, answer=self._answered,
-            commit_interval_s=profile.commit_interval_s,
+            connect=lambda url, _deliver: FakeConnection(url, self._carry), clock=self.clock, answer=self._on_answer,
+            commit_interval_s=profile.commit_interval_s, send_interval_s=profile.send_interval_s,
+            **_choose_recent_file(run_folder),
         )  # fmt: skip
-        self._sender.run_once([])
-        self._connection = self._sender.failover.connection
-        assert self._connection is not None
-        self._sender.run_once([Connected(self._connection)])
-        self._sender.run_once([self._received()])
-
-    def _received(self) -> MessageReceived:
-        marks = (self._acknowledged,) if self._acknowledged[0] else ()
-        assert self._connection is not None
-        return MessageReceived(
-            self._connection, acknowledgements.encode(acknowledgements.make_acknowledgement(_NONCE, marks, 0))
-        )
 
     def _carry(self, topic: str, payload: bytes) -> None:
+        assert self._profile.answer_s is not None
+        at_s = self.clock.monotonic_s() + self._profile.answer_s
         if topic == topics.batch_topic("flash"):
             header, _ = decode_header(payload)
-            self._acknowledged = (header.epoch, header.seq_last)
-            if self._answer_at_s is None:
-                self._answer_at_s = self.clock.monotonic_s() + ANSWER_S
+            self.sent_bytes += len(payload)
+            self._answers.append((at_s, (header.epoch, header.seq_last)))
+        elif topic == topics.hello_topic("flash"):
+            self._answers.append((at_s, None))
 
-    def _answered(self, _token: object, refused: str) -> None:
+    def _on_answer(self, rows: int, refused: str) -> None:
         assert not refused
-        self.accepted += 1
+        self.accepted_rows += rows
 
-    def run(self, seconds: float) -> int:
-        """So many simulated seconds; the readings made."""
-        interval_s = self._profile.flush_interval_s
-        rows = max(1, round(READINGS_PER_S / FUNCTIONS * interval_s))
-        every_s = rows * FUNCTIONS / READINGS_PER_S
-        due = {number: every_s * number / FUNCTIONS for number in range(FUNCTIONS)}
-        made = 0
-        start_s = self.clock.monotonic_s()
-        while self.clock.monotonic_s() - start_s < seconds:
-            self.clock.advance(0.05)
-            now_s = self.clock.monotonic_s() - start_s
-            things: list[SubmittedBatch | MessageReceived] = []
-            for number in [number for number, at_s in due.items() if at_s <= now_s]:
-                due[number] += every_s
-                things.append(SubmittedBatch(None, self._batch(f"function_{number}", rows)))
-                made += rows
-            if self._answer_at_s is not None and self.clock.monotonic_s() >= self._answer_at_s:
-                self._answer_at_s = None
-                things.append(self._received())
-            self._sender.run_once(things)
-        return made
+    def run(self, seconds: float) -> None:
+        for _ in range(round(seconds / _TICK_S)):
+            self.clock.advance(_TICK_S)
+            self.sender.run_once([*self._collect_batches(), *self._collect_events()])
 
-    def _batch(self, function: str, rows: int) -> NewBatch:
-        ts = array("q", (self.clock.time_us() + 500_000 * n for n in range(rows)))
-        batch = encode_readings_batch(
-            ts, ("temperature",), array("B", bytes(rows)), array("d", (20 + n / 7 for n in range(rows)))
-        )
-        return NewBatch(batch.stream, rows, batch.body, function)
+    def _collect_events(self) -> Iterator[Connected | MessageReceived]:
+        connection = self.sender.failover.connection
+        if connection is None or self._profile.answer_s is None:
+            return
+        if not self.sender.status.connected_url:
+            yield Connected(connection)
+
+        while self._answers and self._answers[0][0] <= self.clock.monotonic_s():
+            _, position = self._answers.popleft()
+            if position is not None:
+                epoch, seq = position
+                self._acknowledged[epoch] = max(seq, self._acknowledged.get(epoch, 0))
+            answer = acknowledgements.make_acknowledgement(_NONCE, tuple(self._acknowledged.items()), 0)
+            yield MessageReceived(connection, acknowledgements.encode(answer))
+
+    def _collect_batches(self) -> Iterator[SubmittedBatch]:
+        rows = self._batch_rows
+        for number, due_at_s in enumerate(self._due_at_s):
+            if self.clock.monotonic_s() < self._start_s + due_at_s:
+                continue
+            self._due_at_s[number] += self._batch_interval_s
+
+            ts = array("q", (self.clock.time_us() - 500_000 * age for age in reversed(range(rows))))
+            values = array("d", (round(self._temperatures.gauss(20, 0.3), 2) for _ in range(rows)))
+            encoded = encode_readings_batch(ts, ("temperature",), array("B", bytes(rows)), values)
+            batch = NewBatch(encoded.stream, rows, encoded.body, f"function_{number}")
+            yield SubmittedBatch(rows, batch, self._wait_s) if HAS_RECENT_FILE else SubmittedBatch(rows, batch)
+
+    def close(self) -> None:
+        """Stop, and assert that each accepted row is in the spool or acknowledged."""
+        if HAS_RECENT_FILE:
+            self.sender.intake.close()
+        counts = self.spool.counts
+        assert counts.accepted_rows == self.accepted_rows
+        assert counts.accepted_batches == counts.trimmed_batches + self.spool.batches
+        self.spool.close()
 
 
-def measure(profile: Profile, commits: int) -> tuple[float, float]:
-    """(MB a day, flushes a day) of a profile. AssertionError when a batch is neither held nor durable."""
-    seconds = commits * max(profile.flush_interval_s, FUNCTIONS / READINGS_PER_S)
-    with tempfile.TemporaryDirectory(prefix="edgewater-flash-") as name, disk(Path(name)) as (folder, written):
-        device = Device(folder / "spool", profile)
-        device.run(2 * profile.flush_interval_s)
-        before = written()
+def _choose_recent_file(run_folder: Path) -> dict[str, Any]:
+    if not HAS_RECENT_FILE:
+        return {}
+    from edge_agent.spool.recent_file import RecentFile  # Earlier releases lack it.
+
+    return {"recent": RecentFile(run_folder / "recent", "flash")}
+
+
+def measure(profile: Profile, seconds: float) -> list[float]:
+    """Return the MB written, the flushes and the MB sent in a day, and the days until an offline spool is full."""
+    with (
+        tempfile.TemporaryDirectory(prefix="edgewater-flash-") as name,
+        tempfile.TemporaryDirectory(prefix="edgewater-flash-", dir="/dev/shm") as run_folder,
+        disk(Path(name)) as (folder, read_written),
+    ):
+        device = Device(folder / "spool", Path(run_folder), profile)
+        device.run(2 * max(profile.send_interval_s, 30))
+        before, sent_before, spooled_before = read_written(), device.sent_bytes, device.spool.bytes
         device.run(seconds)
-        after = written()
-        counts = device.spool.counts
-        assert counts.accepted_batches == device.accepted == counts.trimmed_batches + device.spool.batches
-        device.spool.close()
+        after, sent_bytes = read_written(), device.sent_bytes - sent_before
+        spooled_bytes = device.spool.bytes - spooled_before
+        device.close()
+
     days = seconds / 86_400
-    return (after.bytes - before.bytes) / 1e6 / days, (after.flushes - before.flushes) / days
+    days_until_full = device.settings.bytes_max / spooled_bytes * days if profile.answer_s is None else math.nan
+    written_mb = (after.bytes - before.bytes) / 1e6
+    return [written_mb / days, (after.flushes - before.flushes) / days, sent_bytes / 1e6 / days, days_until_full]
 
 
 def main() -> int:
-    """A row for each profile."""
-    parser = argparse.ArgumentParser(description="what the spool writes to flash in a day")
-    parser.add_argument("--quick", action="store_true", help="some commits of each: shows that it runs")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="two simulated minutes, to see that it works")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
+    parser.add_argument("--json", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    commits = COMMITS // 50 if arguments.quick else COMMITS
-    print(f"{READINGS_PER_S} readings/s of {FUNCTIONS} functions, {commits} batches of each simulated")
-    print(row("flush_interval_s", "spool_commit_interval_s", "MB a day", "flushes of the disk a day"))
-    print("|---|---|---|---|")
-    for profile in PROFILES:
-        print(row(profile.flush_interval_s, profile.commit_interval_s, *measure(profile, commits)), flush=True)
+
+    figures = [measure(profile, 120 if arguments.quick else SIMULATED_S) for profile in PROFILES]
+    if arguments.json:
+        print(json.dumps(figures))
+        return 0
+
+    command = [sys.executable, __file__, "--json", *sys.argv[1:]]
+    output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(unpacked_release(arguments.release))})
+    released_figures = json.loads(output.splitlines()[-1])
+    rows = []
+    for profile, current, released in zip(PROFILES, figures, released_figures, strict=True):
+        rows += [[profile.label, "this code", *current], ["", arguments.release, *released]]
+    print_table(["", "version", "MB a day written", "flushes a day", "MB a day sent", "days in the spool"], rows)
     print("every batch accepted is in the spool or durable")
     return 0
 

@@ -1,6 +1,6 @@
 """Count the IP bytes of a device that takes one reading a minute, with TLS, deployments and `send_interval_s = 600`.
 
-    python benchmarks/metered_link.py [--quick | --speed 5] [--only month|wake]
+    python benchmarks/metered_link.py [--quick | --speed 5] [--only month|wake] [--release COMMIT]
 
 It needs root and iptables, and takes an hour in real time. The server, each device and each device's router have
 network namespaces of their own, joined by virtual cables without delay or loss. One router only forwards. The others
@@ -47,6 +47,7 @@ from tests.support.services.nat_link import (
     device_behind_router,
     edgewater_with_keepalive_intervals,
 )
+from tests.support.services.released import released_environment, released_program
 from tests.support.services.running_stack import RunningStack
 from tests.support.services.two_machines import Machine, open_machine
 from tests.support.wait import DEADLINE_S, until
@@ -76,6 +77,7 @@ class Site:
         self.server = server
         self.up = up
         self.speed = speed
+        self.agent_environment: dict[str, str] = {}
 
     def run(self, machine: Machine, *words: str | Path, check: bool = True) -> subprocess.CompletedProcess[str]:
         command = [*machine.inside, *edgewater(*words)]
@@ -109,7 +111,8 @@ class Device:
         if speed > 1:
             intervals_s = tuple(max(1, interval_s // speed) for interval_s in INTERVALS_S)
             command = edgewater_with_keepalive_intervals(intervals_s, *words)
-        return Product(self.folder / "run", f"agent-{self.name}", [*self.machine.inside, *command])
+        command = [*self.machine.inside, *command]
+        return Product(self.folder / "run", f"agent-{self.name}", command, environment=self.site.agent_environment)
 
     def measure_command(self, *words: str | Path) -> int:
         """Run a command on the device, and return its IP bytes."""
@@ -212,9 +215,12 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="100 times as fast, without a NAT: shows that it runs")
     parser.add_argument("--speed", type=int, choices=(1, 5), default=1, help="divide all intervals by this")
     parser.add_argument("--only", choices=("month", "wake"), help="measure only one of the two")
+    parser.add_argument("--release", help="the commit whose agent runs for the month, instead of this code's")
     arguments = parser.parse_args()
 
     with open_site(100 if arguments.quick else arguments.speed) as site:
+        if arguments.release:
+            site.agent_environment = released_environment(released_program(arguments.release))
         if arguments.only != "month":
             measure_wake(site)
         if arguments.only != "wake":

@@ -41,6 +41,7 @@ BENCHMARKS = [
     ("typical_site.py", [], "every site has its rows, and no service restarted"),
     ("quiet.py", [], "all rows landed"),
     ("flash_writes.py", [], "every batch accepted is in the spool or durable"),
+    ("installed_agent.py", [], "no reading is doubled, or lost without a fault"),
     ("pictures.py", [], "every picture has its digest"),
     ("queries.py", [], "both answer the same"),
     ("dashboard.py", [], "every chart has the readings that were written"),

@@ -72,6 +72,8 @@ class LinkProxy:
         self._replaced = replaced
         self.bytes_per_s = 0
         """The bandwidth of each connection in each direction, or 0 for no limit."""
+        self.bytes_to_server = 0
+        self.bytes_to_clients = 0
         self._links: set[_Link] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._slowness = Slowness()
@@ -199,6 +201,10 @@ class LinkProxy:
                 await asyncio.sleep(slowness.delay_s)
             if link.vanishing:
                 continue
+            if writer is link.writers[0]:
+                self.bytes_to_clients += len(data)
+            else:
+                self.bytes_to_server += len(data)
             writer.write(data.replace(*replaced) if replaced else data)
             await writer.drain()
         if link.vanishing:
