@@ -199,7 +199,7 @@ _shtab_edgewater_agent_run_options=(
   "--broker-failback-s[fail back to a broker within this time after it recovers\; 0\: never fail back (default\: 120.0)]:broker_failback_s:"
   "--mqtt-version[MQTT protocol version (default\: 3.1.1)]:mqtt_version:(3.1.1 5)"
   "--dir[folder of the spool\; each agent needs its own (default\: edgewater-agent)]:dir:_files -/"
-  "--run-dir[folder for the status file, and for the spool while its disk is unwritable\; empty\: neither (default\: empty)]:run_dir:_files -/"
+  "--run-dir[folder, best in memory, for the status file, the latest rows, and the spool while its disk is unwritable\; empty\: the latest rows go into dir (default\: empty)]:run_dir:_files -/"
   "--functions[built-in functions to run, separated by commas (host)\; without files\: host (default\: empty)]:functions:"
   "--function-config[values of \`edgewater.config\` for files that are not deployed, in TOML syntax\: limit\=85, unit\=\'C\' (default\: empty)]:function_config:"
   "--spool-bytes-max[maximum size of the spool (default\: 256MiB)]:spool_bytes_max:"

@@ -461,7 +461,7 @@ complete -c edgewater -n '_shtab_edgewater_using agent run' -l balancing -xka "r
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l broker-failback-s -x -d 'fail back to a broker within this time after it recovers; 0: never fail back (default: 120.0)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l mqtt-version -xka "3.1.1 5" -d 'MQTT protocol version (default: 3.1.1)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l dir -xka "(__fish_complete_directories)" -d 'folder of the spool; each agent needs its own (default: edgewater-agent)'
-complete -c edgewater -n '_shtab_edgewater_using agent run' -l run-dir -xka "(__fish_complete_directories)" -d 'folder for the status file, and for the spool while its disk is unwritable; empty: neither (default: empty)'
+complete -c edgewater -n '_shtab_edgewater_using agent run' -l run-dir -xka "(__fish_complete_directories)" -d 'folder, best in memory, for the status file, the latest rows, and the spool while its disk is unwritable; empty: the latest rows go into dir (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l functions -x -d 'built-in functions to run, separated by commas (host); without files: host (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l function-config -x -d 'values of `edgewater.config` for files that are not deployed, in TOML syntax: limit=85, unit='"'"'C'"'"' (default: empty)'
 complete -c edgewater -n '_shtab_edgewater_using agent run' -l spool-bytes-max -x -d 'maximum size of the spool (default: 256MiB)'

@@ -373,3 +373,14 @@ class TestLiveBatches:
         assert device.spool.unsaved.batches == 1
         device.start(ledger=True)
         assert [value_of(message) for message in read_ledger(device.folder / "spool")] == [1, 2, 3]
+
+    def test_batch_that_the_ledger_could_not_take_is_not_sent_before_it_is_saved(self, device):
+        device.start(ledger=True).connect()
+        device.measure(1)
+        device.fill_disk()
+        device.measure(2)
+        assert device.list_sent() == [(1, 1)]
+        device.free_disk()
+        device.run(after_s=1)
+        assert device.list_sent() == [(1, 1), (2, 2)]
+        assert [value_of(message) for message in read_ledger(device.folder / "spool")] == [1, 2]
