@@ -92,7 +92,7 @@ def _read_deliveries(snapshot: InternalSnapshot, alarms: Collection[str]) -> def
             latest = deliveries[str(call["alarm"])]
             key = (call["receiver"], "")
             if key not in latest or call["outcome"] != "skipped":  # An end that was not needed hides no failed start.
-                latest[key] = {"answer": "sent" if call["outcome"] == "done" else call["outcome"]}
+                latest[key] = {"answer": "sent" if call["outcome"] == "done" else call["outcome"], "failure": None}
     return deliveries
 
 
