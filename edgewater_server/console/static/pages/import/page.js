@@ -159,12 +159,22 @@ function describeUpload(file, actions) {
   if (found.question) {
     return [size, html`<${FormatQuestion} question=${found.question} actions=${actions} />`];
   }
+  return [size, [failure, ...listRemedies(file, actions)]];
+}
+
+/**
+ * Return the inputs that may help with a file that could not be read.
+ * @param {Api.Upload} file
+ * @param {Actions} actions
+ * @returns {Children[]}
+ */
+function listRemedies(file, actions) {
   const options = Object.entries(file.options).filter(([, value]) => value.length);
   const cleared = Object.fromEntries(options.map(([key, value]) => [key, Array.isArray(value) ? [] : ""]));
   const resetButton = html`<p><${Button} onClick=${() => actions.setOptions(cleared)}>Reset the options<//></p>`;
   // UTF-16 without a byte order mark can be valid UTF-8, so it fails without a question about its encoding.
   const encodingInput = html`<div class="answers"><${EncodingInput} file=${file} actions=${actions} /></div>`;
-  return [size, [failure, file.said.includes("--encoding") && encodingInput, options.length > 0 && resetButton]];
+  return [file.said.includes("--encoding") && encodingInput, options.length > 0 && resetButton];
 }
 
 /** @param {{ id: string }} props */
