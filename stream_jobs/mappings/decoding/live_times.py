@@ -8,13 +8,18 @@ Guarantees: only the message and its time of receipt decide, so a message that i
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
+import itertools
+from collections.abc import Sequence
+from typing import Any, NamedTuple
 
-from edgewater.errors import quote_value
+from edgewater.errors import RejectError, quote_value
+from edgewater.protocol.own_times import find_own_time
 from stream_jobs.mappings.definition.rules import MappingRule
+from stream_jobs.mappings.definition.topic_patterns import FieldGetter, NameTemplate
 
 from .payload_times import (
     DstTime,
+    ParsedTimes,
     convert_formatted_time,
     is_bare_time,
     is_readable_time,
@@ -24,7 +29,18 @@ from .payload_times import (
 )
 from .time_formats import list_time_formats
 
-__all__ = ["MessageTimes", "TimeFault", "TimeProblem", "is_local", "is_unreadable", "read_named_time"]
+__all__ = [
+    "MessageTimes",
+    "TimeFault",
+    "TimeProblem",
+    "find_own_time_us",
+    "find_own_times",
+    "has_doubtful_text",
+    "is_local",
+    "is_unreadable",
+    "join_time",
+    "read_named_time",
+]
 
 _LOCAL_TOLERANCE_US = 120_000_000
 _ZONE_DISTANCE_MAX_US = 15 * 3_600_000_000
@@ -122,3 +138,38 @@ def is_unreadable(value: object, rule: MappingRule) -> bool:
     if rule.time_format:
         return convert_formatted_time(value, rule.time_format) is None
     return not is_readable_time(value)
+
+
+def join_time(parts: NameTemplate, topic: str, field: FieldGetter) -> str | None:
+    """Return the text of a time that is spread over several fields, or None if one of them is missing."""
+    try:
+        return parts.fill(topic, field)
+    except RejectError:
+        return None
+
+
+def find_own_time_us(fields: dict[str, Any], received_us: int, has_several_samples: bool) -> int | None:
+    own_time = find_own_time(fields, received_us, has_several_samples=has_several_samples)
+    return None if own_time is None else own_time.time_us
+
+
+def find_own_times(
+    objects: list[dict[str, Any]], received_us: Sequence[int], *, has_several_samples: bool
+) -> ParsedTimes:
+    """Return the time that each object gives for itself, or else its time of receipt."""
+    times = ParsedTimes([], [])
+    for index, (fields, at_us) in enumerate(zip(objects, received_us, strict=True)):
+        time_us = find_own_time_us(fields, at_us, has_several_samples)
+        if time_us is None:
+            times.invalid_indexes.append(index)
+        times.times_us.append(at_us if time_us is None else time_us)
+    return times
+
+
+def has_doubtful_text(rule: MappingRule, texts: list[Any], parsed: ParsedTimes, received_us: Sequence[int]) -> bool:
+    """Return True if one of the times may not mean what it reads as, so that only `decode()` can date its message."""
+    if rule.ignores_bare_times and any(map(is_bare_time, texts)):
+        return True
+    if rule.project_zone and any(map(is_local, texts, parsed.times_us, received_us, itertools.repeat(rule))):
+        return True
+    return any(is_unreadable(texts[index], rule) for index in parsed.invalid_indexes)
