@@ -198,7 +198,7 @@ def test_shared_panel_names_only_a_customers_own_targets(page):
     panels = [{"kind": "controls", "controls": ["pump", "oak_gate"], "devices": "*-well"}]
     saved = save(page, {"version": 1, "name": "Wells", "shared": True, "panels": panels}).json()
     exported = page.get("/api/dashboard-export", params={"id": saved["id"]}).json()
-    assert (exported["version"], exported["panels"][0]["controls"]) == (8, ["pump", "oak_gate"])
+    assert (exported["version"], exported["panels"][0]["controls"]) == (9, ["pump", "oak_gate"])
     (result,) = page.get("/api/dashboard-data", params={"id": saved["id"]}).json()["panels"]
     assert [target["device"] for target in result["targets"]] == ["elm-well", "new-well", "oak-well"]
     assert "oak_gate" in result["note"]
