@@ -149,7 +149,7 @@ def test_password_user_is_limited_to_its_topics_and_disconnected_when_removed(pl
         assert plug.wait_received(1) == [("plug/own", b"1")]
         assert shelly.wait_received(1) == [("shelly-7/online", b"true")]
         text = "'plug' may not publish to 'tele/shelly-7/STATE', only plug/#"
-        until(lambda: text in str(place.broker.status()["last_drop"]), what="what `edgewater status` says")
+        until(lambda: text in str(place.broker.status().get("last_drop")), what="what `edgewater status` says")
         assert remove_sensor(place.passwords, "shelly-7")
         until(lambda: shelly.disconnects, what="the end of its connection")
         assert not plug.disconnects
