@@ -256,6 +256,7 @@ class TestHeldBatches:
         device.measure(3, 4, after_s=1)
         assert "a crash would lose the latest rows" in device.sender.status.last_error
         assert count_recent_rows(device.recent) == 1
+        assert not list(device.recent.path.parent.glob("*.new"))
         device.recent.is_full = False
         device.measure(5, after_s=1)
         assert device.sender.status.last_error == ""
