@@ -58,6 +58,12 @@ class Site:
 
         until(has_arrived, 2 * DEADLINE_S, f"a message with {words!r}")
 
+    def is_lake_outage_announced(self) -> bool:
+        """An outage that began before a restart is announced only once, so only its last message counts."""
+        messages = [json.loads(request.body) for request in self._receiver.requests]
+        events = [message["event"] for message in messages if "cannot use its lake" in message["text"]]
+        return events[-1:] == ["raised"]
+
     def read_disk_advice(self) -> str:
         _, report = self.up.status()
         return "".join(condition["text"] for condition in report["conditions"] if condition["kind"] == "disk")
@@ -93,12 +99,13 @@ def test_site_that_has_filled_its_disk_restarts_and_recovers_without_loss(tmp_pa
             site.camera_switch.unlink()
             site.up.interrupt()
 
-            receiver.requests.clear()
+            for recent_file in (site.data / "run").glob("recent-*"):
+                (disk.path / recent_file.name).hardlink_to(recent_file)  # Otherwise the agent's start frees its blocks.
             with full_disk(disk.path):  # It takes the few blocks that the stop has freed.
                 site.up.start()
                 with Sensors(json.loads((site.data / "ports.json").read_text())["mqtt"]) as sensors:
                     sensors.wait_for_acknowledgements()
-                    site.wait_for_message("cannot use its lake")
+                    until(site.is_lake_outage_announced, 2 * DEADLINE_S, "a message about the lake")
 
                     follow_advice(site, tmp_path)
                     site.up.start()
