@@ -159,7 +159,9 @@ def test_agent_delivers_each_batch_once_after_a_kill_at_a_crash_point(
     tmp_path: Path, embedded_mqtt: Any, point: str
 ) -> None:
     with Acknowledger(embedded_mqtt.port) as responder:
-        agent = Agent(tmp_path, url(embedded_mqtt))
+        # By default, only the first batch is committed while a bridge acknowledges them.
+        options = ("--spool-commit-interval-s", "0") if point.startswith("agent.spool.") else ()
+        agent = Agent(tmp_path, url(embedded_mqtt), *options)
         agent.environment["EDGEWATER_CRASH_POINT"] = point
         agent.start()
         assert agent.wait() == -signal.SIGKILL
