@@ -37,7 +37,8 @@ def old() -> Path:
 
 
 def _parts(chain: Chain) -> dict[str, Product]:
-    return {**chain.products, **chain.others, **chain.agents}
+    agents = {f"agent-{device}": agent for device, agent in chain.agents.items()}
+    return {**chain.products, **chain.others, **agents}
 
 
 @contextmanager
