@@ -53,7 +53,7 @@ class HeldBatches:
     def __init__(self, batch_rows: int, spool_bytes_max: int, commit_interval_s: float) -> None:
         self._batch_rows = batch_rows
         self._group_bytes_max = min(BYTES_MAX, spool_bytes_max // 4)
-        """A merged batch must fit into the spool with ease, because its function can no longer be told otherwise."""
+        """A merged batch must fit easily into the spool, because its function has been told that it is accepted."""
         self._commit_interval_s = commit_interval_s
         self._commit_at_s = 0.0
         self._queues: dict[str, _Queue] = {}

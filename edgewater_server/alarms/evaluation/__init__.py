@@ -1,1 +1,1 @@
-"""What the evaluators of all kinds of rules share: how they read values and time, and the alarms that they report."""
+"""Read values and times for the evaluators of all kinds of rules, and define the alarms that they report."""
