@@ -13,7 +13,7 @@ import pytest
 from tests.compatibility.releases.add_release import build_shifted_clock
 from tests.support.data.bundles import bundle_of
 from tests.support.required import requires
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import IMAGE_PYTHON, server_image
 from tests.support.services.systemd_machine import SystemdMachine
 from tests.support.wait import DEADLINE_S, until
 
@@ -119,7 +119,7 @@ def test_cloned_card_with_an_old_clock_delivers_through_a_router_and_is_upgraded
         original.reboot()
         assert wait_for_new_row(server, "pump-2")["version"] == first_version
 
-        bundle_of("99.0", tmp_path)
+        bundle_of("99.0", tmp_path, python=IMAGE_PYTHON)
         upgrade = ("edgewater", "deploy", "/files/99.0.pyz", "--to", "pump-2", "--trial", "5s")
         assert podman.run("exec", server.id, *upgrade, timeout_s=20 * DEADLINE_S).splitlines()[-1] == "complete"
 

@@ -13,7 +13,7 @@ from edge_agent.install.bundle import build_bundle
 from edge_agent.install.open_bundle import machine_architecture, unpack_bundle
 from edge_agent.install.program_files import running_program
 from edge_agent.install.upgrade import open_upgrade_source
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import IMAGE_PYTHON, server_image
 from tests.support.services.containers import Container, Podman
 from tests.support.services.released import released_program, wheel_of
 from tests.support.services.systemd_machine import SystemdMachine, counter_function, read_counted_rows
@@ -59,7 +59,7 @@ TIMER = "edgewater-agent.timer"
 
 def build_versions(folder: Path) -> None:
     """Write the bundles agent.pyz and good.pyz (version 9.2), and the wheels of two versions that do not work."""
-    target = (machine_architecture(), ("3.11",))
+    target = (machine_architecture(), (IMAGE_PYTHON,))
     build_bundle(running_program(), *target, folder / "agent.pyz")
     wheel_of("9.0", folder, EXITS)
     wheel_of("9.1", folder, REACHES_NO_BROKER)
@@ -240,8 +240,8 @@ def test_battery_device_with_hardware_runs_on_a_timer_through_upgrades_and_chang
 def test_install_repairs_a_device_that_the_launcher_of_a_release_no_longer_starts(
     podman: Podman, tmp_path: Path
 ) -> None:
-    bundle = build_bundle(running_program(), machine_architecture(), ("3.11",), tmp_path / "agent.pyz")
-    unpack_bundle(bundle, tmp_path, "3.11")  # The release needs the same libraries.
+    bundle = build_bundle(running_program(), machine_architecture(), (IMAGE_PYTHON,), tmp_path / "agent.pyz")
+    unpack_bundle(bundle, tmp_path, IMAGE_PYTHON)  # The release needs the same libraries.
     mounts = ["--volume", f"{tmp_path}:/files:ro", "--volume", f"{released_program('b4a9e3b')}:/release:ro"]
     with SystemdMachine(podman, mounts) as machine:
         release = ("env", "PYTHONPATH=/release:/files", "python3", "-m", "edge_agent.cli")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.data.bundles import bundle_of, fragile_counter
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import IMAGE_PYTHON, server_image
 from tests.support.services.containers import Podman
 from tests.support.services.systemd_machine import SystemdMachine, read_counted_rows
 from tests.support.wait import DEADLINE_S, until
@@ -34,7 +34,7 @@ class Site:
     def __init__(self, podman: Podman, folder: Path) -> None:
         self.folder = folder
         folder.chmod(0o755)
-        bundle_of("1.0", folder)
+        bundle_of("1.0", folder, python=IMAGE_PYTHON)
         volume = ["--volume", f"{folder}:/files:ro"]
         self.server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=["--network", "host", *volume])
         self.machines = [SystemdMachine(podman, volume) for _ in range(2)]
@@ -50,7 +50,7 @@ class Site:
         until(lambda: "2 devices online" in self.server.exec(*dry_run), 2 * DEADLINE_S, "both devices", poll_s=1)
 
     def deploy(self, version: str, fault: str = "") -> tuple[int, str]:
-        bundle_of(version, self.folder, fault)
+        bundle_of(version, self.folder, fault, python=IMAGE_PYTHON)
         command = ("edgewater", "deploy", f"/files/{version}.pyz", "--to", "all", "--trial", "5s")
         result = self.server.podman.attempt("exec", self.server.id, *command, timeout_s=20 * DEADLINE_S)
         print(result.stdout, result.stderr)

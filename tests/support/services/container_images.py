@@ -26,6 +26,7 @@ from tests.support.wait import DEADLINE_S
 
 __all__ = [
     "DOCKERFILE",
+    "IMAGE_PYTHON",
     "agent_image",
     "base_image",
     "build_image",
@@ -37,8 +38,9 @@ __all__ = [
 
 DOCKERFILE = ROOT / "deploy" / "Dockerfile"
 BUILD_TIMEOUT_S = 15 * DEADLINE_S
+IMAGE_PYTHON = "3.11"
+"""Debian's version, which need not be the one that runs the tests."""
 _BASE_PACKAGES = ("ca-certificates", "openssl", "python3", "python3-venv")
-_PYTHON = "3.11"
 _APT_SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -127,7 +129,7 @@ def _download_wheels(requirements: Path) -> Path:
         # pip would evaluate the markers for its own Python, which need not be the image's.
         selected = output_dir.with_name("requirements.txt")
         selected.write_text("\n".join(_select_for_base(requirements.read_text())))
-        options = ["--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:", f"--python-version={_PYTHON}"]
+        options = ["--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", IMAGE_PYTHON]
         return [sys.executable, "-m", "pip", "download", *options, "--dest", output_dir, "--requirement", selected]
 
     name = f"{requirements.stem}-{_digest([requirements.read_bytes()])}"
@@ -137,8 +139,9 @@ def _download_wheels(requirements: Path) -> Path:
 def _select_for_base(requirements: str) -> Iterable[str]:
     """Yield the requirements that apply to the base image's Python, without their markers."""
     lines = re.findall(r"^(\S+==\S+) +(?:; (.+?) +)?(--hash.+)$", requirements.replace("\\\n", ""), re.MULTILINE)
+    environment = {"python_version": IMAGE_PYTHON, "python_full_version": f"{IMAGE_PYTHON}.2"}
     for pin, marker, hashes in lines:
-        if not marker or Marker(marker).evaluate({"python_version": _PYTHON, "python_full_version": f"{_PYTHON}.2"}):
+        if not marker or Marker(marker).evaluate(environment):
             yield f"{pin} {hashes}"
 
 
