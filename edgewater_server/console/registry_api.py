@@ -8,7 +8,6 @@ the same value between this check and its commit is not noticed.
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,7 +16,7 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater_server.status.expectations import change_registry
 from lake.commits import Commits
-from lake.devices.registry import RegistryEntry, get_existing_labels, make_metadata_lookup, parse_value, read_registry
+from lake.devices.registry import apply_changes, get_existing_labels, make_metadata_lookup, parse_value, read_registry
 from lake.names.checker import check_names, list_stream_tables
 from lake.names.references import Kind, Reference
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -66,23 +65,15 @@ def save_details(
         values = {key: parse_value(device, key, text, labels) for key, text in values.items()}
         entries = read_registry(snapshot, device)
         before = make_metadata_lookup(entries)(device)
-        after = _predict_values(entries, device, values)
+        after = make_metadata_lookup(apply_changes(entries, {device: values}))(device)
 
         _check_unchanged(seen, before, after)
-        _check_limits(values, after)
         warnings = check_registry_change(directory, snapshot, {device: values}, share_history=share_history)
         warnings += _describe_inherited_values(device, values, after)
         warnings += _describe_unknown_readings(snapshot, values)
 
         change_registry(directory, lake, {device: values})
     return warnings
-
-
-def _predict_values(entries: Mapping[str, RegistryEntry], device: str, values: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the values that will apply to the device after the change, including those that it inherits."""
-    own = {**entries.get(device, RegistryEntry()).values, **values}
-    entry = RegistryEntry(values={key: value for key, value in own.items() if value})
-    return make_metadata_lookup({**entries, device: entry})(device)
 
 
 def _check_unchanged(seen: Mapping[str, str], before: Mapping[str, str], after: Mapping[str, str]) -> None:
@@ -94,20 +85,6 @@ def _check_unchanged(seen: Mapping[str, str], before: Mapping[str, str], after: 
 
     if changed:
         raise ChangedMeanwhileError(changed)
-
-
-def _check_limits(values: Mapping[str, str], after: Mapping[str, str]) -> None:
-    for key in values:
-        reading, _, setting = key.rpartition(".")
-        if setting not in ("low", "high") or is_inheritable(key):
-            continue
-
-        low, high = after.get(f"{reading}.low", -math.inf), after.get(f"{reading}.high", math.inf)
-        if float(low) > float(high):
-            raise RejectError(
-                f"{reading}.low={low} is above {reading}.high={high}, so every value would be out of limits; "
-                "change one of them"
-            )
 
 
 def _describe_inherited_values(device: str, values: Mapping[str, str], after: Mapping[str, str]) -> list[str]:

@@ -51,6 +51,7 @@ __all__ = [
     "NotACounterError",
     "RegistryEntry",
     "UnknownKeyError",
+    "apply_changes",
     "get_existing_labels",
     "get_registry_version",
     "make_metadata_lookup",
@@ -218,10 +219,22 @@ def make_metadata_lookup(entries: Mapping[str, RegistryEntry]) -> Callable[[str]
     return get_values
 
 
+def apply_changes(
+    entries: Mapping[str, RegistryEntry], changes: Mapping[str, Mapping[str, str]]
+) -> dict[str, RegistryEntry]:
+    """Return the entries as they will be after `changes` (device -> key -> value). Nothing is stored."""
+    changed = dict(entries)
+    for device, new_values in changes.items():
+        values = {**entries.get(device, RegistryEntry()).values, **new_values}
+        changed[device] = RegistryEntry(values={key: value for key, value in values.items() if value})
+    return changed
+
+
 def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now: datetime) -> None:
     """Set values (device -> key -> value) in one transaction. An empty value clears its key.
 
-    Raise RejectError for an unknown key or an invalid value, and NotACounterError for `restarts` without a counter.
+    Raise RejectError for an unknown key, an invalid value or a low limit above the high one, and NotACounterError for
+    `restarts` without a counter.
     """
     snapshot = lake.snapshot()
     existing_labels = get_existing_labels(snapshot)
@@ -229,7 +242,7 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
     for device, values in changes.items():
         for key, text in values.items():
             rows.add(device, key, parse_value(device, key, text, existing_labels))
-    _check_restarts(snapshot, rows.by_reading)
+    _check_reading_settings(snapshot, rows.by_reading)
 
     label_count = len(rows.labels.keys() | existing_labels)
     if label_count > LABELS_MAX:
@@ -239,24 +252,38 @@ def update_registry(lake: Commits, changes: Mapping[str, Mapping[str, str]], now
         lake.write(appends)
 
 
-def _check_restarts(snapshot: InternalSnapshot, changes: Mapping[tuple[str, str], Mapping[str, str]]) -> None:
-    """Raise NotACounterError if `changes` ((device, reading) -> setting -> value) declare restarts to no effect."""
-    declared = [key for key, settings in changes.items() if settings.get("restarts")]
-    if not declared:
+def _check_reading_settings(snapshot: InternalSnapshot, changes: Mapping[tuple[str, str], Mapping[str, str]]) -> None:
+    """Refuse `changes` ((device, reading) -> setting -> value) that contradict the other settings of a reading."""
+    with_restarts = [key for key, settings in changes.items() if settings.get("restarts")]
+    with_limits = [key for key, settings in changes.items() if "low" in settings or "high" in settings]
+    if not with_restarts and not with_limits:
         return
 
-    entries = defaultdict(RegistryEntry, read_registry(snapshot))
+    by_device = defaultdict[str, dict[str, str]](dict)
     for (device, reading), settings in changes.items():
-        if settings.get("kind"):
-            entries[device].values[f"{reading}.kind"] = settings["kind"]
-        elif "kind" in settings:
-            entries[device].values.pop(f"{reading}.kind", None)
-
+        by_device[device] |= {f"{reading}.{setting}": value for setting, value in settings.items()}
+    needs_all_entries = len(by_device) > 1 or ALL_DEVICES in by_device
+    entries = apply_changes(read_registry(snapshot, None if needs_all_entries else [*by_device]), by_device)
     get_values = make_metadata_lookup(entries)
-    for device, reading in declared:
-        affected = entries if device == ALL_DEVICES else [device]
-        if not any(names_a_counter(get_values(name), reading) for name in affected):
+
+    def list_affected(device: str) -> Iterable[str]:
+        return entries if device == ALL_DEVICES else [device]
+
+    for device, reading in with_restarts:
+        if not any(names_a_counter(get_values(name), reading) for name in list_affected(device)):
             raise NotACounterError(device, reading)
+    for device, reading in with_limits:
+        for name in list_affected(device):
+            _check_order_of_limits(name, reading, get_values(name))
+
+
+def _check_order_of_limits(device: str, reading: str, values: Mapping[str, str]) -> None:
+    low, high = values.get(f"{reading}.low", -math.inf), values.get(f"{reading}.high", math.inf)
+    if float(low) > float(high):
+        raise RejectError(
+            f"{reading}.low={low} is above {reading}.high={high} for {quote_value(device)}, "
+            "so every value would be out of limits; change one of them"
+        )
 
 
 class _ChangeRows:

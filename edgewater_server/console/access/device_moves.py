@@ -17,7 +17,14 @@ from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import get_gateway
 from edgewater_server.console_users import read_users
 from edgewater_server.status.reader import open_stack_lake
-from lake.devices.registry import ALL_DEVICES, RegistryEntry, make_metadata_lookup, read_registry, read_used_keys
+from lake.devices.registry import (
+    ALL_DEVICES,
+    RegistryEntry,
+    apply_changes,
+    make_metadata_lookup,
+    read_registry,
+    read_used_keys,
+)
 from lake.devices.selector import ALL, Selector, is_condition_key, parse_selector
 from lake.stores.location import locate_lake
 
@@ -82,7 +89,7 @@ def check_registry_change(
         families = {get_gateway(device) or device for device in changes}
         devices = {device for device in devices if (get_gateway(device) or device) in families}
 
-    after = _assign_devices(limits, _apply_changes(registry, changes), devices)
+    after = _assign_devices(limits, apply_changes(registry, changes), devices)
     if not share_history:
         before = _assign_devices(limits, registry, devices & stored)
         _refuse_new_viewers(_find_later_viewers(limits, before, after, read_used_keys(snapshot)))
@@ -137,14 +144,6 @@ def describe_replacement(directory: Path, snapshot: InternalSnapshot, device: st
 
 def _read_limits(directory: Path) -> dict[str, Selector]:
     return {name: user.limit for name, user in read_users(directory).items() if user.limit is not None}
-
-
-def _apply_changes(registry: Mapping[str, RegistryEntry], changes: _Changes) -> dict[str, RegistryEntry]:
-    changed = dict(registry)
-    for device, new_values in changes.items():
-        values = {**registry.get(device, RegistryEntry()).values, **new_values}
-        changed[device] = RegistryEntry(values={key: value for key, value in values.items() if value})
-    return changed
 
 
 def _assign_devices(

@@ -103,6 +103,20 @@ def test_invalid_set_is_rejected_with_a_suggestion(
     assert devices("set", "new-1", "site=north", "--new")[0] == 0
 
 
+def test_set_and_import_refuse_a_low_limit_above_the_high_one_and_store_nothing(devices, tmp_path) -> None:
+    assert devices("set", "MAR-7", "temperature.high=-15")[0] == 0
+    sheet = tmp_path / "devices.csv"
+    sheet.write_text("device,temperature.low\npump-7,2\nMAR-7,2\n")
+
+    for arguments in (("set", "MAR-7", "temperature.low=2"), ("set", "*", "temperature.low=2"), ("import", sheet)):
+        status, output = devices(*arguments)
+        assert status == 1
+        assert "temperature.low=2 is above temperature.high=-15 for 'MAR-7'" in output
+    assert "low" not in devices("show", "pump-7")[1]
+
+    assert devices("set", "MAR-7", "temperature.low=2", "temperature.high=2")[0] == 0
+
+
 def test_kinds_can_be_set_in_a_registry_that_is_also_written_without_the_column(place, devices) -> None:
     def append_without_kind(unit: str) -> None:
         schema = pa.schema(column for column in limits_schema() if column.name != "kind")
