@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CONSOLE_KEYS", "ListedDevice", "device_list"]
 
-CONSOLE_KEYS = ("trouble_cause", "severity", "connection", "controls")
+CONSOLE_KEYS = ("trouble_cause", "severity", "muted_until", "connection", "controls")
 """The keys of a `ListedDevice` that `edgewater devices --json` leaves out."""
 _LOOKUPS_MAX = 1000
 """For more devices, it is quicker to read the whole registry."""
@@ -46,6 +46,8 @@ class ListedDevice(TypedDict):
     """For the console only: "alarm" if open alarms are all the trouble, or "function" if a function fails."""
     severity: NotRequired[Literal["critical"]]
     """For the console only: set if an open alarm is critical."""
+    muted_until: NotRequired[float]
+    """For the console only: the time until which all open alarms are muted, in Unix seconds."""
     connection: NotRequired[Literal["sending", "offline"]]
     """For the console only. It is missing if the device is silent, has stopped, or is known only from the lake."""
     controls: NotRequired[list[str]]
@@ -177,6 +179,8 @@ def _build_entry(name: str, stored: SeenDevice | None, evidence: _Evidence) -> L
         entry["trouble_cause"] = cause
     if evidence.alarms is not None and evidence.alarms.is_critical:
         entry["severity"] = "critical"
+    if evidence.alarms is not None and evidence.alarms.muted_until is not None:
+        entry["muted_until"] = evidence.alarms.muted_until.timestamp()
     if live is not None and live["agent_version"]:
         entry["agent_version"] = live["agent_version"]
     return entry
@@ -209,8 +213,8 @@ def _classify_trouble(evidence: _Evidence) -> Literal["alarm", "function"] | Non
 def _describe_trouble(evidence: _Evidence) -> str:
     parts = [_choose_problem(evidence)]
     if evidence.alarms is not None:
-        count, rule, _ = evidence.alarms
-        parts.append(f"open alarm: {rule}" + (f" and {count - 1:,} more" if count > 1 else ""))
+        others = evidence.alarms.total - 1
+        parts.append(f"open alarm: {evidence.alarms.rule}" + (f" and {others:,} more" if others else ""))
     return "; ".join(filter(None, parts))
 
 

@@ -110,6 +110,8 @@ class StatusRenderer:
         alarms = self.document["open_alarms"]
         for alarm in alarms:
             line = escape_text(f"alarm {alarm['alarm']}: {alarm['text']}")
+            if (remaining_s := alarm.get("muted_until", 0) - self.document["at"]) > 0:
+                line += f" (muted for another {format_duration(remaining_s)})"
             self._lines.append(self._colourize(line, _RED if alarm["severity"] == "critical" else _YELLOW))
         if self.document["alarms_open"] > len(alarms):
             self._lines.append("(edgewater alarms list shows all open alarms)")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -120,22 +120,41 @@ def remove_start_time(text: str) -> str:
 
 
 class OpenAlarms(NamedTuple):
-    """The number of a device's open alarms, and the rule and severity of its most urgent one."""
+    """The number of a device's open alarms, and the rule and severity of its most urgent one.
+
+    `muted_until` is the time until which all of them are muted, or None if one is not muted.
+    """
 
     total: int
     rule: str
     is_critical: bool
+    muted_until: datetime | None
 
 
 def list_open_alarms_by_device(snapshot: InternalSnapshot) -> dict[str, OpenAlarms]:
     """Summarize each device's open alarms, acknowledged or not."""
     if ALARMS not in snapshot.tables:
         return {}
-    sql = f"""SELECT device, count(*) AS alarms, first(rule ORDER BY severity != 'critical', alarm DESC) AS rule,
-            bool_or(severity = 'critical') AS is_critical
-        FROM {ALARMS} WHERE state = 'raised' AND device != '' AND closed_by IS NULL GROUP BY device"""  # noqa: S608 - constants
-    rows = snapshot.query(sql).dicts()
-    return {row["device"]: OpenAlarms(row["alarms"], row["rule"] or "", bool(row["is_critical"])) for row in rows}
+
+    now = datetime.now(UTC)
+    sql = f"""SELECT rule, device, site, reading, severity, muted_until,
+            state = 'raised' AND closed_by IS NULL AS is_open
+        FROM {ALARMS} WHERE device != '' AND (is_open OR muted_until > ?)
+        ORDER BY severity != 'critical', alarm DESC"""  # noqa: S608 - constants
+    rows = snapshot.query(sql, [now]).dicts()
+    mutes = Mutes(rows, now)
+    by_device = defaultdict[str, list[dict[str, Any]]](list)
+    for row in rows:
+        if row["is_open"]:
+            by_device[row["device"]].append(row)
+    return {device: _summarize_open_alarms(alarms, mutes) for device, alarms in by_device.items()}
+
+
+def _summarize_open_alarms(alarms: Sequence[Mapping[str, Any]], mutes: Mutes) -> OpenAlarms:
+    """`alarms` has the most urgent one first."""
+    mute_ends = [mute["muted_until"] for alarm in alarms if (mute := mutes.find_latest(alarm))]
+    muted_until = min(mute_ends) if len(mute_ends) == len(alarms) else None
+    return OpenAlarms(len(alarms), alarms[0]["rule"] or "", alarms[0]["severity"] == "critical", muted_until)
 
 
 def _describe_deliveries(latest: _Deliveries) -> str:

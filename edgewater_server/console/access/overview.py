@@ -34,9 +34,16 @@ def build_limited_overview(
         "devices": {"known": len(devices), "silent": silent, "with_problem": len(troubled) - silent},
         "alarm_rules": 0,
         "alarms_open": len(open_alarms),
-        "open_alarms": [{field: alarm[field] for field in _ALARM_FIELDS} for alarm in open_alarms[:ALARMS_SHOWN]],
+        "open_alarms": [_describe_alarm(alarm) for alarm in open_alarms[:ALARMS_SHOWN]],
         **{field: [] for field in ("warnings", "notes", "alarms", "parts", "places")},
     }
+
+
+def _describe_alarm(alarm: Mapping[str, Any]) -> dict[str, Any]:
+    description = {field: alarm[field] for field in _ALARM_FIELDS}
+    if alarm["muted_until"]:
+        description["muted_until"] = alarm["muted_until"].timestamp()
+    return description
 
 
 def _describe_problem(device: ListedDevice) -> OverviewProblem:

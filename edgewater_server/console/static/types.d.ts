@@ -91,7 +91,14 @@ declare namespace Api {
     unread_topics?: UnreadTopic[];
     alarm_rules: number;
     alarms_open: number;
-    open_alarms: { alarm: number; severity: string; device: string; text: string; rule?: string }[];
+    open_alarms: {
+      alarm: number;
+      severity: string;
+      device: string;
+      text: string;
+      rule?: string;
+      muted_until?: number;
+    }[];
     has_lake: boolean;
     devices: Record<
       "known" | "silent" | "with_problem" | "with_stuck_call" | "with_backlog" | "backlog_batches",
@@ -119,6 +126,7 @@ declare namespace Api {
     trouble: string;
     trouble_cause?: "alarm" | "function";
     severity?: "critical";
+    muted_until?: number;
     connection?: "sending" | "offline";
     controls?: string[];
     register?: Record<string, string>;

@@ -75,9 +75,9 @@ def double_click(browser, selector, between):
         browser.until(between)
 
 
-def read_hours_muted(browser):
+def read_hours_muted(browser, selector=".history strong time"):
     """Return the hours until the end of the mute that the page shows."""
-    end = datetime.fromisoformat(browser.value("$('.history strong time').dateTime"))
+    end = datetime.fromisoformat(browser.value(f"$({selector!r}).dateTime"))
     return round((end.timestamp() - time.time()) / 3600)
 
 
@@ -180,6 +180,26 @@ def test_customer_sees_the_mute_on_the_page_and_in_a_panel_but_no_name_note_or_b
 
     open_dashboard(browser, stack, identifier)
     wait_for_text(browser, ".panel", "acknowledged by an operator, muted until")
+
+
+@pytest.mark.parametrize("user", ["anna", "oak"])
+def test_overview_and_the_pages_of_devices_say_until_when_an_alarm_is_muted(browser, stack, service, user):
+    mute_alarm(service.lake, 1, "benjamin", 7200)
+    send(service, oven=20)
+    send(service, oven=91)
+    fields = service.process.get_status_fields()
+    stack.alarms = AlarmsStatus(alarms_watched=1, alarms_open=2, open_alarms=fields["open_alarms"])
+    stack.write()
+    open_alarms(browser, stack, user)
+
+    places = {"index.html": "#open-alarms li", "devices.html": "#list tr", "device.html?id=oven": ".top"}
+    for page, place in places.items():
+        browser.open(f"{stack.url}/{page}", width=PHONE[0], height=PHONE[1])
+        wait_for_text(browser, "main", ", muted until")
+        (muted,) = [text for text in list_texts(browser, place) if "muted" in text]
+        assert "oven" in muted
+        assert read_hours_muted(browser, "main .muted time") == 2
+        assert browser.value("findClippedTexts()") == []
 
 
 def test_page_introduces_alarms_without_rules_and_warns_only_of_a_service_that_has_stopped(browser, tmp_path):

@@ -66,6 +66,17 @@ def test_device_whose_last_will_has_arrived_is_offline_on_every_page(browser, st
     wait_for_text(browser, "#stale", "relay is offline")
 
 
+def test_heading_of_the_overview_counts_an_offline_device_beside_other_problems(browser, stack):
+    stack.devices[0] = stack.device("fridge-1", problem="function weigh: OSError")
+    stack.devices[2] = stack.device("relay", offline_at=time.time())
+    stack.write()
+
+    shown(browser, f"{stack.url}/", "#needs", "offline", DESK)
+
+    assert len(list_texts(browser, "#needs li")) == 2
+    assert list_texts(browser, "#well") == ["2 problems need attention"]
+
+
 def test_list_has_what_selectors_controls_and_problems_name(browser, stack):
     register(stack.directory, {"fridge-2": {"site": "north"}, "relay": {"site": "north"}})
     problem = {"control": "valve", "device": "oak-well", "cause": "unconfirmed", "text": "has a problem: no answer"}

@@ -13,6 +13,7 @@ import {
   deviceLink,
   joinWith,
   labelListedDevice,
+  muteNote,
   onPhone,
   safeText,
   severityMark,
@@ -66,9 +67,10 @@ function lastValues({ device, readings, more_readings, controls = [], register }
 }
 
 /** @param {Api.ListedDevice} entry */
-function stateCell({ trouble, severity, connection }) {
+function stateCell({ trouble, severity, muted_until: mutedUntil, connection }) {
   if (trouble) {
-    return html`<span class="line">${severityMark(severity ?? null)}${safeText(trouble)}</span>`;
+    const text = html`<span>${safeText(trouble)}${muteNote(mutedUntil)}</span>`;
+    return html`<span class="line">${severityMark(severity ?? null)}${text}</span>`;
   }
   return connection === "offline" && soft("offline, which is expected");
 }

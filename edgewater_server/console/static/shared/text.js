@@ -3,7 +3,7 @@
 import { useNow } from "./hooks.js";
 import { formatDuration, formatQuantity } from "./numbers.js";
 import { html } from "./preact.js";
-import { formatDate, formatMoment, formatSecond, RECENT_S, zone } from "./time.js";
+import { formatDate, formatMoment, formatSecond, now, RECENT_S, zone } from "./time.js";
 import { getDeviceUrl } from "./url.js";
 
 const INVISIBLE = /[\p{Cc}\u200b\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu;
@@ -126,4 +126,12 @@ export function Age({ at, holds = false }) {
     return isOld && html`<span class="reported soft">reported ${moment(at)}</span>`;
   }
   return html`<span class="age ${isOld ? "warn" : "soft"}">${isOld && mark("warn")}${formatDuration(age)} old</span>`;
+}
+
+/**
+ * Return what follows the text of an alarm while it is muted.
+ * @param {number | null | undefined} mutedUntil
+ */
+export function muteNote(mutedUntil) {
+  return (mutedUntil ?? 0) > now() && html`<span class="soft muted">, muted until ${moment(mutedUntil)}</span>`;
 }

@@ -84,6 +84,15 @@ def test_open_alarms_are_listed_most_severe_first_and_are_no_problem(tmp_path: P
     assert lines[6] == "(edgewater alarms list shows all open alarms)"
 
 
+def test_muted_alarm_says_how_long_it_stays_muted() -> None:
+    alarm = {"rule": "hot", "severity": "warning", "device": "oven", "text": "hot"}
+    alarms = [{**alarm, "alarm": 1, "muted_until": NOW_S + 9000}, {**alarm, "alarm": 2, "muted_until": NOW_S - 1}]
+
+    lines = render(report(alarms={"alarms_open": 2, "open_alarms": alarms}))
+
+    assert lines[1:3] == ["alarm 1: hot (muted for another 2 h 30 min)", "alarm 2: hot"]
+
+
 def test_failing_receiver_hides_no_other_problem_of_the_alarm_service() -> None:
     status = {"failing_receivers": ["[to.me]: refused"], "waiting_for": "[to.me]: refused"}
     assert report(alarms=status)["problems"] == ["receiver [to.me] fails: refused"]

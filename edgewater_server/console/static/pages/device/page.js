@@ -14,6 +14,7 @@ import {
   deviceLink,
   labelListedDevice,
   moment,
+  muteNote,
   onPhone,
   safeLines,
   safeText,
@@ -72,7 +73,7 @@ function StatusLine({ device }) {
   const seen = describeSighting(device);
   if (device.trouble) {
     const symbol = severityMark(device.severity ?? null);
-    return html`<p>${symbol}<strong>${safeText(device.trouble)}</strong>. ${soft(seen)}</p>`;
+    return html`<p>${symbol}<strong>${safeText(device.trouble)}</strong>${muteNote(device.muted_until)}. ${soft(seen)}</p>`;
   }
   if (device.connection === "offline") {
     return html`<p class="soft">Offline, which is expected of this device. ${seen}</p>`;

@@ -13,7 +13,7 @@ import { mark } from "../../shared/text.js";
 import { getDashboardUrl } from "../../shared/url.js";
 import { ErrorNotice, Warnings } from "../../shared/widgets.js";
 import { CurrentValues, useFleetSummary } from "./current_values.js";
-import { Dashboards, FirstSteps, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
+import { Dashboards, FirstSteps, listProblems, NeedsAttention, Notices, OpenAlarms } from "./plant.js";
 import { Services, Throughput } from "./services.js";
 import { UnreadTopics } from "./unread_topics.js";
 
@@ -42,10 +42,11 @@ function needsFirstMapping(overview) {
 
 /**
  * @param {Api.Overview} overview
+ * @param {Api.Problem[]} problems
  * @param {number | undefined} outOfLimits The number of devices with a value out of limits, once that is known.
  * @param {number | undefined} troubled The number of devices that need attention, once that is known.
  */
-function describeHealth(overview, outOfLimits, troubled) {
+function describeHealth(overview, problems, outOfLimits, troubled) {
   const { needs, warnings, alarms_open: openAlarms } = overview;
   if (needsFirstMapping(overview)) {
     return "Messages arrive, but no mapping stores them";
@@ -56,7 +57,7 @@ function describeHealth(overview, outOfLimits, troubled) {
       : "Edgewater is running. No device has sent anything yet.";
   }
   if (needs.length) {
-    return `${countOf(needs.length, "problem needs", "problems need")} attention`;
+    return `${countOf(problems.length, "problem needs", "problems need")} attention`;
   }
   if (openAlarms) {
     return html`<a href="alarms.html">${countOf(openAlarms, "open alarm")}</a>`;
@@ -144,6 +145,7 @@ function Top({ heading, children }) {
 /** @param {{ overview: Api.Overview, isOffline: boolean }} props */
 function StackOverview({ overview, isOffline }) {
   const troubled = useTroubledDevices(overview);
+  const problems = listProblems(overview, troubled.devices);
   const hasData = overview.has_lake && !isUnused(overview);
   const fleet = useFleetSummary(hasData);
   const outOfLimits = hasData ? fleet.data?.out_of_limits : 0;
@@ -153,7 +155,7 @@ function StackOverview({ overview, isOffline }) {
   const showsTopics = needsFirstMapping(overview);
   const notes = overview.notes.filter(({ kind }) => !showsTopics || kind !== "unread topics");
   return html`
-    <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview, outOfLimits, troubled.count)}>
+    <${Top} heading=${isOffline ? "Status unknown" : describeHealth(overview, problems, outOfLimits, troubled.count)}>
       ${summarize(overview, troubled.count, outOfLimits)}
     <//>
     ${hasEnded && html`<section id="start"><${StackCommand} text="edgewater up" /></section>`}
@@ -161,7 +163,7 @@ function StackOverview({ overview, isOffline }) {
     ${!isLimited && isUnused(overview) && html`<${FirstSteps} mqttUrl=${mqttUrl} />`}
     ${showsDelays && html`<${Warnings} id="delays" sentences=${listPipelineDelays(overview)} />`}
     <${OpenAlarms} overview=${overview} />
-    <${NeedsAttention} problems=${overview.needs} alarms=${overview.open_alarms} troubled=${troubled} />
+    <${NeedsAttention} problems=${problems} hasDevices=${Boolean(troubled.count)} />
     <${ErrorNotice} error=${troubled.error} reload=${troubled.reload} />
     <${Notices} id="warnings" title="Warnings" level="warn" notices=${overview.warnings} />
     <${CurrentValues} ...${fleet} />

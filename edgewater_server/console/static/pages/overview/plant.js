@@ -6,7 +6,7 @@ import { useRequest } from "../../shared/hooks.js";
 import { copyText } from "../../shared/messages.js";
 import { countOf } from "../../shared/numbers.js";
 import { html } from "../../shared/preact.js";
-import { alarmText, labelListedDevice, mark, moment, safeText, severityMark } from "../../shared/text.js";
+import { alarmText, labelListedDevice, mark, moment, muteNote, safeText, severityMark } from "../../shared/text.js";
 import { getDashboardUrl, getDeviceUrl } from "../../shared/url.js";
 import { Button, ErrorNotice } from "../../shared/widgets.js";
 
@@ -50,10 +50,10 @@ export function OpenAlarms({ overview }) {
     return null;
   }
   const unlisted = overview.alarms_open - overview.open_alarms.length;
-  const items = overview.open_alarms.map(({ alarm, severity, device, rule, text }) => {
+  const items = overview.open_alarms.map(({ alarm, severity, device, rule, text, muted_until: mutedUntil }) => {
     const href = device ? getDeviceUrl(device) : "alarms.html";
     const link = html`<a href=${href}>${alarmText({ rule, text, severity })}</a>`;
-    return html`<li key=${alarm}>${severityMark(severity)}${link}</li>`;
+    return html`<li key=${alarm}>${severityMark(severity)}<span>${link}${muteNote(mutedUntil)}</span></li>`;
   });
   return html`
     <section id="open-alarms">
@@ -104,16 +104,16 @@ function problemItem(problem) {
 }
 
 /**
- * @param {object} props
- * @param {Api.Problem[]} props.problems
- * @param {Api.Overview["open_alarms"]} props.alarms They are listed above, and not repeated.
- * @param {{ count?: number, devices: Api.ListedDevice[] }} props.troubled
+ * Return the problems of the services, and then those of the other devices that need attention.
+ * Open alarms have their own list, and are not repeated.
+ * @param {Api.Overview} overview
+ * @param {Api.ListedDevice[]} troubled
  */
-export function NeedsAttention({ problems, alarms, troubled }) {
+export function listProblems({ needs: problems, open_alarms: alarms }, troubled) {
   const named = new Set(problems.map((problem) => problem.device));
   const inAlarm = new Set(alarms.map((alarm) => alarm.device));
   /** @type {Api.Problem[]} */
-  const others = troubled.devices
+  const others = troubled
     .filter(({ device }) => !named.has(device))
     .filter(({ device, trouble_cause: cause }) => !(inAlarm.has(device) && cause === "alarm"))
     .map((entry) => ({
@@ -124,16 +124,21 @@ export function NeedsAttention({ problems, alarms, troubled }) {
       job: false,
       since: null,
     }));
-  if (!problems.length && !others.length) {
+  return [...problems, ...others];
+}
+
+/** @param {{ problems: Api.Problem[], hasDevices: boolean }} props */
+export function NeedsAttention({ problems, hasDevices }) {
+  if (!problems.length) {
     return null;
   }
   return html`
     <section>
       <div class="bar">
         <h2>Needs attention</h2>
-        ${Boolean(troubled.count) && html`<a class="end" href=${TROUBLE_URL}>Show these devices</a>`}
+        ${hasDevices && html`<a class="end" href=${TROUBLE_URL}>Show these devices</a>`}
       </div>
-      <ul class="needs" id="needs">${[...problems, ...others].map(problemItem)}</ul>
+      <ul class="needs" id="needs">${problems.map(problemItem)}</ul>
     </section>
   `;
 }

@@ -2,8 +2,7 @@
 
 import { html } from "../../../shared/preact.js";
 import { useNoAlarmText } from "../../../shared/status.js";
-import { alarmText, mark, moment, safeText, severityMark, soft } from "../../../shared/text.js";
-import { now } from "../../../shared/time.js";
+import { alarmText, mark, moment, muteNote, safeText, severityMark, soft } from "../../../shared/text.js";
 import { Body, emptyNote } from "./body.js";
 
 /** @param {Api.PanelAlarm} alarm */
@@ -15,7 +14,7 @@ function alarmItem({ severity, text, rule, confirmed_by: user, muted_until: mute
       <span>
         <a href=${href} title=${rule}>${alarmText({ text: text || rule, severity })}</a>
         ${user && soft([", acknowledged by ", safeText(user)])}
-        ${(mutedUntil ?? 0) > now() && soft([", muted until ", moment(mutedUntil)])}
+        ${muteNote(mutedUntil)}
       </span>
       ${soft(moment(since))}
     </li>
