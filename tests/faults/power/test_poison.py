@@ -69,7 +69,7 @@ class Poisoner(ScriptedDevice):
         self._case(bomb, "", patch=(6, b"\x01"), refused=True)
         text = wire.encode_columns([timestamp_column("ts", [NOW_US]), string_column("text", ["h\u00e9llo"])])
         self._case(text, stream="notes")
-        self._case(text.replace("h\u00e9llo".encode(), b"h\xff\xfello"), "utf-8", stream="notes")
+        self._case(text.replace("h\u00e9llo".encode(), b"h\xff\xfello"), "UTF-8", stream="notes")
         self._case(text, stream="notes")
         self._case(b"\xff" * 100, "body", rows=1)
         self._case(good)
