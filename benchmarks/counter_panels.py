@@ -98,7 +98,7 @@ PLUG = Sensor("plug", "power", 60, compute_watts)
 FAST_PLUG = Sensor("plug", "power", 1, compute_watts)
 
 
-def prepare_project(project: Project, kind: str, meters: int, days: int) -> None:
+def prepare_project(project: Project, release: Project, kind: str, meters: int, days: int) -> None:
     """Write the lake and the dashboard, unless an earlier run has."""
     marker = project.folder / "prepared"
     if marker.exists():
@@ -116,7 +116,7 @@ def prepare_project(project: Project, kind: str, meters: int, days: int) -> None
         sensors = [Sensor(f"meter-{number:02}", "energy", 60, partial(compute, number)) for number in range(meters)]
     History(sensors, days, end_s=END_S + 3600).write(project.data / "lake")
     project.run("devices", "set", "*", "energy.kind=counter", "power.kind=state")
-    project.run("dashboards", "import")
+    release.run("dashboards", "import")  # This code would store a version that the release cannot read.
     project.run("lake", "maintain", "--once")
     marker.touch()
 
@@ -339,7 +339,7 @@ def main() -> None:
             folder = parent / f"{kind}-{history_days}-days"
             project = Project(folder, arguments.python, ROOT)
             release = Project(folder, arguments.python, unpacked_release(arguments.release))
-            prepare_project(project, kind, meters, history_days)
+            prepare_project(project, release, kind, meters, history_days)
             if kind == "state":
                 compare_state(project, release, ranges)
             else:

@@ -34,7 +34,8 @@ from tests.support.services.postgres_port import PostgresPort
 from tests.support.services.released_wheels import unpacked_release
 
 ROOT = Path(__file__).resolve().parents[1]
-AGGREGATE = "SELECT device, count(*), max(value) FROM readings WHERE value < {} GROUP BY ALL ORDER BY ALL"
+AGGREGATE = "SELECT device, count(*), round(max(value), 6) FROM readings WHERE value < {} GROUP BY ALL ORDER BY ALL"
+"""It rounds, because the SQL page of a release before 0.10 has only ten digits."""
 QUERIES = {"`SELECT 1`": "SELECT 1", "an aggregate, repeated": AGGREGATE.format(1), "an aggregate, new": AGGREGATE}
 
 Client = Callable[[str], object]
