@@ -10,6 +10,7 @@ import socket
 import ssl
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -337,9 +338,14 @@ def test_two_mapping_pods_are_ready_and_lead_to_the_owner_through_a_rolling_upda
 
     def is_accepted(pod: ProbedService) -> bool:
         url = f"https://{pod.environment['POD_IP']}:{port}/pump/flow?token={TOKEN}"
-        with contextlib.suppress(OSError), urllib.request.urlopen(url, b"1", context=trust, timeout=DEADLINE_S):
-            return True
-        return False
+        try:
+            urllib.request.urlopen(url, b"1", context=trust, timeout=DEADLINE_S).close()
+        except urllib.error.HTTPError as response:
+            response.close()
+            return False
+        except OSError:
+            return False
+        return True
 
     def list_accepted() -> list[int]:
         paths = [path for pod in pods.values() for path in pod.run_dir.glob("*/run/edgewater-mapping-?.json")]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import urllib.error
 import urllib.request
 from pathlib import Path
 from types import TracebackType
@@ -90,6 +91,9 @@ class Minio(S3Server):
             try:
                 url = f"{self.endpoint}/minio/health/cluster"
                 urllib.request.urlopen(url, timeout=DEADLINE_S).close()  # noqa: S310 - our own server
+            except urllib.error.HTTPError as response:
+                response.close()  # Python 3.14 warns of an unclosed one, which fails whichever test is running.
+                return False
             except OSError:
                 return False
             return True
