@@ -13,6 +13,7 @@ import lake
 from edgewater.errors import StopError
 from lake.snapshot import unwrap_snapshot
 from tests.e2e.lake.test_lake_transfers import KILLED_AT
+from tests.faults.test_lake_guard_crashes import GUARD_POINTS
 from tests.faults.test_lake_maintenance_crashes import KILLS
 from tests.faults.test_lake_summary_crashes import SUMMARY_POINTS
 from tests.support.faults.lake_kills import Counts, Forks, crash_points, forks, read_until_killed
@@ -171,8 +172,8 @@ def test_two_writers_of_one_partition_commit_each_transaction_once(tmp_path: Pat
     assert _check_snapshot(lake.open(directory)) == 12
 
 
-@pytest.mark.extended
 def test_every_crash_point_in_the_lake_source_is_covered_by_a_kill_test() -> None:
-    covered = {point.partition(":")[0] for points in (POINTS, KILLED_AT, SUMMARY_POINTS, *KILLS) for point in points}
+    lists = (POINTS, KILLED_AT, GUARD_POINTS, SUMMARY_POINTS, *KILLS)
+    covered = {point.partition(":")[0] for points in lists for point in points}
     assert covered == crash_points()
     print(f"figure: lake: {len(covered)} crash points in its source, each killed at")

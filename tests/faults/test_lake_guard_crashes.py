@@ -18,10 +18,11 @@ from tests.support.faults.lake_keeper import ClockAhead, run_maintenance
 from tests.support.processes import edgewater
 from tests.support.wait import DEADLINE_S
 
+GUARD_POINTS = ["lake.guard.before_link", "lake.guard.after_link", "lake.guard.after_sync"]
 pytestmark = pytest.mark.extended
 
 
-@pytest.mark.parametrize("point", ["lake.guard.before_link", "lake.guard.after_link", "lake.guard.after_sync"])
+@pytest.mark.parametrize("point", GUARD_POINTS)
 def test_next_run_after_a_kill_leaves_a_whole_guard(tmp_path: Path, point: str) -> None:
     with lake.open(tmp_path, create=True) as data_lake:
         data_lake.commit({"t": pa.table({"n": [1]})})
