@@ -30,7 +30,7 @@ import pyarrow.compute as pc
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.streams import READINGS
-from lake.tables.minute_view import MINUTE_US, MINUTES
+from lake.tables.minute_view import MINUTES, floor_to_minute
 from lake.tables.schema import READINGS_1M
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
@@ -45,7 +45,6 @@ __all__ = [
     "partials_from",
 ]
 
-_INT64_MIN = -(1 << 63)
 _KEYS = ["minute", "device", "name"]
 _ORDER = ["ts", "epoch", "seq", "row"]
 _MERGE_RULE = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a-z0-9_]+)*)\))?")
@@ -92,7 +91,7 @@ def partials_from(readings: pa.Table) -> pa.Table:
     groups = (
         pa.table(
             {
-                "minute": _floor_to_minute(rows["ts"]),
+                "minute": floor_to_minute(rows["ts"]),
                 "device": rows["device"],
                 "name": rows["name"],
                 "value": pc.if_else(nan, pa.scalar(None, pa.float64()), value) if pc.any(nan).as_py() else value,
@@ -122,17 +121,6 @@ def partials_from(readings: pa.Table) -> pa.Table:
     return pa.table(
         {field.name: _cast_to_field(columns[field.name], field) for field in READINGS_1M}, schema=READINGS_1M
     )
-
-
-def _floor_to_minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Round timestamps down to the minute. Integer arithmetic is ten times faster than `floor_temporal`."""
-    microseconds = ts.cast(pa.int64())
-    is_negative = pc.less(microseconds, 0)
-    if pc.any(is_negative).as_py():
-        # Integer division truncates towards zero. Times before 1970 must round down, without overflowing 64 bits.
-        least = pc.max_element_wise(microseconds, _INT64_MIN + MINUTE_US - 1, skip_nulls=False)
-        microseconds = pc.if_else(is_negative, pc.subtract(least, MINUTE_US - 1), microseconds)
-    return pc.multiply(pc.divide(microseconds, MINUTE_US), MINUTE_US).cast(ts.type)
 
 
 def _take_boundary_columns(rows: pa.Table, indices: pa.Array, end: str) -> dict[str, pa.ChunkedArray]:

@@ -42,6 +42,7 @@ __all__ = [
     "build_partials_sql",
     "convert_file_list",
     "encode_switch",
+    "floor_to_minute",
     "forbid_switch_after",
     "get_last_switch",
     "is_automatic_view",
@@ -54,6 +55,7 @@ AUTOMATIC_POSITION = "readings_1m/automatic", 0
 MINUTE_COLUMN = Column("edgewater minute", "timestamp")
 
 _SWITCHES_MAX = 100
+_INT64_MIN = -(1 << 63)
 _MINUTE_MAX_US = ((1 << 63) - 1) // MINUTE_US * MINUTE_US
 
 # Times at the ends of 64 bits are clamped as in `aggregate.partials_from()`, because `time_bucket()` would overflow.
@@ -149,6 +151,20 @@ def build_partials_sql(readings: str, file_column: str | None = None) -> str:
     return f"SELECT {', '.join(columns)} FROM ({readings}) WHERE value IS NOT NULL AND unset_clock IS NULL"  # noqa: S608 - constants
 
 
+def floor_to_minute(ts: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Round timestamps down to the minute.
+
+    Arrow's `floor_temporal` is ten times slower, and needs the system's time zones even for UTC.
+    """
+    microseconds = ts.cast(pa.int64())
+    is_negative = pc.less(microseconds, 0)
+    if pc.any(is_negative).as_py():
+        # Integer division truncates towards zero. Times before 1970 must round down, without overflowing 64 bits.
+        least = pc.max_element_wise(microseconds, _INT64_MIN + MINUTE_US - 1, skip_nulls=False)
+        microseconds = pc.if_else(is_negative, pc.subtract(least, MINUTE_US - 1), microseconds)
+    return pc.multiply(pc.divide(microseconds, MINUTE_US), MINUTE_US).cast(ts.type)
+
+
 def convert_file_list(files: pa.Table) -> pa.Table:
     """Return the file list of `readings` with bounds for the view's keys and times in place of its own."""
     kept = {"path", "size_bytes", "num_records", "min.device", "max.device", "min.name", "max.name"}
@@ -156,5 +172,5 @@ def convert_file_list(files: pa.Table) -> pa.Table:
     for bound in ("min", "max"):
         if f"{bound}.ts" in files.column_names:
             times = columns[f"{bound}.first_ts"] = columns[f"{bound}.last_ts"] = files[f"{bound}.ts"]
-            columns[f"{bound}.minute"] = pc.floor_temporal(times, unit="minute")
+            columns[f"{bound}.minute"] = floor_to_minute(times)
     return pa.table(columns)

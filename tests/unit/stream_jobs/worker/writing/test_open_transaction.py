@@ -101,7 +101,7 @@ def test_transaction_of_many_micro_batches_has_one_row_for_each_minute(worker: W
 
 def test_no_minutes_are_computed_for_a_view(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     MinuteSwitch(worker.commits).switch(to_view=True)
-    monkeypatch.setattr("lake.tables.aggregate._floor_to_minute", lambda _: pytest.fail("minutes were computed"))
+    monkeypatch.setattr("lake.tables.aggregate.floor_to_minute", lambda _: pytest.fail("minutes were computed"))
     for hold in (True, False):
         worker.receive(hold=hold)
         worker.check(is_held=hold)
