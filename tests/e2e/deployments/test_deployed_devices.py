@@ -138,6 +138,9 @@ def test_download_at_128_kbit_delays_rows_by_at_most_two_seconds(tmp_path: Path)
         until(lambda: count_downloaded_bytes(agent) > 80_000, what="the chunks to reach their full size")
         downloaded, started_s = count_downloaded_bytes(agent), time.monotonic()
         busy_s = measure_row_delay_s(agent)
+        # The file grows by a whole write buffer at a time, which takes this link 8 s on Python 3.14.
+        written = count_downloaded_bytes(agent)
+        until(lambda: count_downloaded_bytes(agent) > written, what="the next write")
         rate = (count_downloaded_bytes(agent) - downloaded) / (time.monotonic() - started_s)
         assert read_status(agent)["messages_resent"] == 0
     print(f"figure: rows take {idle_s:.2f} s alone and {busy_s:.2f} s beside a download of {rate:.0f} bytes/s")
