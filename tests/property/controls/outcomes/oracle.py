@@ -52,6 +52,7 @@ class MachineOracle:
         self._answered_late_s = -math.inf
         self._spare_starts = 0
         self._spare_messages = 0
+        self._has_unreported_clock = story.options.clock_offset_s < 0
 
     # What people and the server do
 
@@ -99,8 +100,13 @@ class MachineOracle:
         if self._spare_starts < 0:
             self._fail(Fault.TOO_MANY_STARTS)
 
-    def note_message(self) -> None:
+    def note_message(self, text: str) -> None:
         self._counts["messages"] += 1
+        if self._has_unreported_clock and "set its clock" in text:
+            # A clock that is behind is a fault without an event, and so the reason for one message that names it.
+            self._has_unreported_clock = False
+            return
+
         self._spare_messages -= 1
         if self._spare_messages < 0 or self._now_s - self._troubled_s > _NEWS_S:
             self._fail(Fault.TOO_MANY_MESSAGES)

@@ -184,7 +184,7 @@ class Simulation:
         self._open_messages[fields["number"]] = text
         named = [oracle for oracle, item in zip(self._oracles, self._machines, strict=True) if item.name in text]
         for oracle in named or self._oracles:
-            oracle.note_message()
+            oracle.note_message(text)
 
     # Events
 
