@@ -158,7 +158,8 @@ class TrackedDevice:
 
     def record_availability(self, announced: Announcement | None, *, retained: bool) -> None:
         """Apply a last will or an availability message. None is an empty one, which clears the topic."""
-        if announced is None or not announced.is_online:
+        # Zigbee2MQTT, whose messages are cached, sends no heartbeats. Its regular announcements are a loop of boots.
+        if announced is None or not announced.is_online or announced.is_cached:
             self.online_rhythm = None
         elif not retained and self._note_online(announced.since_us):
             return

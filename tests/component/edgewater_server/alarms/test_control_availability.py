@@ -177,6 +177,10 @@ def test_announcement_of_a_known_zigbee_device_is_a_return(tmp_path):
     announce(10)
     assert (site.describe(), site.get_availability().is_cached) == ((True, 10, 10), True)
 
+    for at_s in (40, 70, 100):  # A loop of boots is as regular as a heartbeat.
+        announce(at_s)
+        assert site.describe() == (True, at_s, at_s)
+
 
 @pytest.mark.parametrize("has_will", [True, False])
 def test_zigbee_device_leaves_and_returns_with_its_own_bridge(tmp_path, has_will):
