@@ -88,7 +88,7 @@ def test_page_shows_that_it_is_loading_and_then_that_its_requests_failed(browser
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("page", "failing", "content"),
-    [("alarms", "alarms", "is not running"), ("jobs", "jobs", "Dead letters"), ("charts", "devices", "Each point is")],
+    [("alarms", "alarms", "No alarm rule"), ("jobs", "jobs", "Dead letters"), ("charts", "devices", "Each point is")],
 )
 def test_page_recovers_when_its_first_request_is_tried_again(browser, stack, gate, page, failing, content):
     gate.failing = (f"/api/{failing}",)
