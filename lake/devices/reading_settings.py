@@ -6,6 +6,7 @@ column in the stream `vibration`, and takes precedence there.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
@@ -18,6 +19,7 @@ __all__ = [
     "list_registry_names",
     "list_setting_keys",
     "names_a_counter",
+    "parse_limit",
 ]
 
 
@@ -80,3 +82,12 @@ def names_a_counter(values: Mapping[str, str], name: str) -> bool:
     if kind == ReadingKind.COUNTER:
         return True
     return any(key.endswith(f".{name}.kind") and value == ReadingKind.COUNTER for key, value in values.items())
+
+
+def parse_limit(text: str) -> float | None:
+    """Return a limit of the registry as a number, or None."""
+    try:
+        limit = float(text)
+    except ValueError:  # It is not set, or a user's own transaction has written something else than a number.
+        return None
+    return limit if math.isfinite(limit) else None

@@ -14,7 +14,6 @@ Limits: there are at most `LABELS_MAX` labels.
 
 from __future__ import annotations
 
-import math
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -28,7 +27,7 @@ from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
-from lake.devices.reading_settings import CounterRestarts, ReadingKind, names_a_counter
+from lake.devices.reading_settings import CounterRestarts, ReadingKind, names_a_counter, parse_limit
 from lake.devices.state_colours import parse_state_colours
 from lake.views.inheritance import inherit_values
 from lake.views.registry_tables import (
@@ -278,8 +277,9 @@ def _check_reading_settings(snapshot: InternalSnapshot, changes: Mapping[tuple[s
 
 
 def _check_order_of_limits(device: str, reading: str, values: Mapping[str, str]) -> None:
-    low, high = values.get(f"{reading}.low", -math.inf), values.get(f"{reading}.high", math.inf)
-    if float(low) > float(high):
+    low, high = values.get(f"{reading}.low", ""), values.get(f"{reading}.high", "")
+    low_limit, high_limit = parse_limit(low), parse_limit(high)
+    if low_limit is not None and high_limit is not None and low_limit > high_limit:
         raise RejectError(
             f"{reading}.low={low} is above {reading}.high={high} for {quote_value(device)}, "
             "so every value would be out of limits; change one of them"
@@ -353,7 +353,8 @@ def parse_value(device: str, key: str, value: str, labels: Iterable[str]) -> str
         parse_state_colours(value)
         return value
 
-    _check_limit(key, value)
+    if parse_limit(value) is None:
+        raise RejectError(f"{key}={quote_value(value)} is not a number")
     return value
 
 
@@ -376,15 +377,6 @@ def _parse_restarts(reading: str, value: str) -> str:
         f"{reading}.restarts={quote_value(value)} is neither never (a lifetime total) nor daily; "
         "leave it empty for a counter that restarts at other times"
     )
-
-
-def _check_limit(key: str, value: str) -> None:
-    try:
-        is_number = math.isfinite(float(value))
-    except ValueError:
-        is_number = False
-    if not is_number:
-        raise RejectError(f"{key}={quote_value(value)} is not a number")
 
 
 def _parse_expected(device: str, value: str) -> str:

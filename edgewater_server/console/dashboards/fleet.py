@@ -12,7 +12,6 @@ from typing import Any
 
 from edgewater.errors import quote_value
 from edgewater.protocol.names import label_device
-from edgewater_server.console.device_data.device_history import parse_limit
 from edgewater_server.console.device_data.stored_devices import list_devices_with_readings
 from lake.devices.expectation import is_retired
 from lake.devices.reading_settings import (
@@ -21,6 +20,7 @@ from lake.devices.reading_settings import (
     get_counter_restarts,
     get_reading_kind,
     get_reading_setting,
+    parse_limit,
 )
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, make_metadata_lookup, read_registry
 from lake.devices.selector import Selector

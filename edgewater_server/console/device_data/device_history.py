@@ -38,7 +38,6 @@ __all__ = [
     "choose_step",
     "explain_expired_range",
     "finite_or_none",
-    "parse_limit",
     "query_last_values",
     "query_lines",
     "query_series",
@@ -302,15 +301,6 @@ def _query_readings_ahead(snapshot: InternalSnapshot, table: str, device: str) -
     return {
         row["name"] or "": row["winner"] for row in run_query(relations, sql, None, _LIMITS, is_checked=True).dicts()
     }
-
-
-def parse_limit(text: str) -> float | None:
-    """Return a limit of the registry as a number, or None."""
-    try:
-        limit = float(text)
-    except ValueError:  # It is not set, or a user's own transaction has written something else than a number.
-        return None
-    return limit if math.isfinite(limit) else None
 
 
 def finite_or_none(value: Any) -> Any:

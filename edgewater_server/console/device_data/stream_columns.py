@@ -12,7 +12,7 @@ from typing import Any
 
 from edgewater.protocol.sibling_columns import find_siblings
 from edgewater_server.alarms.evaluation.value_sources import explain_unusable_column, is_stream, select_values
-from lake.devices.reading_settings import get_reading_setting
+from lake.devices.reading_settings import get_reading_setting, parse_limit
 from lake.planner.expired_rows import find_complete_from_s, format_local_time
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import BUILTIN_TABLES
@@ -25,7 +25,6 @@ from .device_history import (
     TIMEOUT_S,
     choose_step,
     finite_or_none,
-    parse_limit,
     round_range,
 )
 from .local_days import LocalDays

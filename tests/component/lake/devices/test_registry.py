@@ -117,6 +117,14 @@ def test_set_and_import_refuse_a_low_limit_above_the_high_one_and_store_nothing(
     assert devices("set", "MAR-7", "temperature.low=2", "temperature.high=2")[0] == 0
 
 
+def test_limit_can_be_set_beside_a_text_that_a_users_transaction_has_stored(place, devices) -> None:
+    row = {"device": "MAR-7", "reading": "power", "changed_at": datetime.now(UTC), "low": "none"}
+    with open_commits(place) as commits:
+        commits.write({LIMITS: pa.Table.from_pylist([row], limits_schema())})
+
+    assert devices("set", "MAR-7", "power.high=5") == (0, "MAR-7: 1 change\n")
+
+
 def test_kinds_can_be_set_in_a_registry_that_is_also_written_without_the_column(place, devices) -> None:
     def append_without_kind(unit: str) -> None:
         schema = pa.schema(column for column in limits_schema() if column.name != "kind")
