@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -22,17 +23,19 @@ HEAD = "from edgewater import child, continuous, every, on_stream, on_topic, rea
 
 
 @pytest.fixture
-def make(tmp_path: Path) -> Make:
-    """A factory that creates a kit from the source code of function files."""
+def make(tmp_path: Path) -> Iterator[Make]:
+    """A factory that creates a kit from the source code of function files, and closes it after the test."""
+    kits = ExitStack()
 
     def made(*texts: str, **options: Any) -> FunctionKit:
         paths = []
         for number, text in enumerate(texts):
             paths.append(tmp_path / f"kit_functions_{number}.py")
             paths[-1].write_text(HEAD + text)
-        return FunctionKit(*paths, **options)
+        return kits.enter_context(FunctionKit(*paths, **options))
 
-    return made
+    with kits:
+        yield made
 
 
 class TestTime:
