@@ -103,7 +103,7 @@ def test_requests_of_an_idle_worker_and_reader_do_not_grow(
             maintenance.step()
             reader.snapshot()
 
-    stay_idle(5)
+    stay_idle(6)  # The columns of `wide` are recorded once more, five minutes after the write.
     total = count(proxy, lambda: stay_idle(20))
     # A worker learns of the damage that other processes have found by one listing every ten minutes.
     report_listings = sum("damaged%2Freports" in request for request in proxy.requests[-total:])
