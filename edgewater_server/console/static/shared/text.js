@@ -133,5 +133,6 @@ export function Age({ at, holds = false }) {
  * @param {number | null | undefined} mutedUntil
  */
 export function muteNote(mutedUntil) {
-  return (mutedUntil ?? 0) > now() && html`<span class="soft muted">, muted until ${moment(mutedUntil)}</span>`;
+  const endS = mutedUntil ?? 0;
+  return endS > now() && html`<span class="soft muted">, muted until ${moment(endS)}</span>`;
 }
