@@ -73,7 +73,8 @@ function StatusLine({ device }) {
   const seen = describeSighting(device);
   if (device.trouble) {
     const symbol = severityMark(device.severity ?? null);
-    return html`<p>${symbol}<strong>${safeText(device.trouble)}</strong>${muteNote(device.muted_until)}. ${soft(seen)}</p>`;
+    const mute = muteNote(device.muted_until);
+    return html`<p>${symbol}<strong>${safeText(device.trouble)}</strong>${mute}. ${soft(seen)}</p>`;
   }
   if (device.connection === "offline") {
     return html`<p class="soft">Offline, which is expected of this device. ${seen}</p>`;
