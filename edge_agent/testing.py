@@ -11,7 +11,10 @@ because cycles are rejected when the kit is created.
 
 from __future__ import annotations
 
+import asyncio
+import atexit
 import contextlib
+import json
 import os
 import shutil
 import sys
@@ -117,7 +120,10 @@ class FunctionKit:
 
         self._state_folder = tempfile.mkdtemp(prefix="edgewater-state-")
         # TemporaryDirectory would warn about a kit that is not closed, which is legal.
-        self._delete_state = weakref.finalize(self, shutil.rmtree, self._state_folder, ignore_errors=True)
+        self._cleanup = contextlib.ExitStack()
+        self._cleanup.callback(shutil.rmtree, self._state_folder, ignore_errors=True)
+        self._running = self._cleanup.enter_context(contextlib.ExitStack())
+        weakref.finalize(self, _close_abandoned_kit, self._cleanup)
         self._start_functions()
 
     @property
@@ -153,6 +159,7 @@ class FunctionKit:
         # The test calls the app itself, so the app's values apply whenever no function runs.
         if self._app_config is not None:
             function_config.config.active = self._app_config
+            self._running.callback(_deactivate, self._app_config)
 
     def _load(self, source: Source) -> FunctionModule:
         if isinstance(source, ModuleType):
@@ -173,6 +180,7 @@ class FunctionKit:
         invoker = FunctionInvoker(
             name, declared, self._clock, batch_rows=self._batch_rows, flush_interval_s=FLUSH_INTERVAL_S
         )
+        self._running.callback(_stop_function, invoker, program.config)
         if declared.declaration.timeout_s:
             invoker.around_call = RealTimeLimit(declared.declaration.timeout_s)
 
@@ -252,7 +260,7 @@ class FunctionKit:
         Raises:
             Exception: Anything that a file raises while it is loaded.
         """
-        self._stop_functions()
+        self._running.close()
         self.app = self._app_config = None
         self._start_functions()
 
@@ -304,27 +312,13 @@ class FunctionKit:
 
     def close(self) -> None:
         """Close the generators and event loops of the functions, and delete the state folder."""
-        try:
-            self._stop_functions()
-        finally:
-            self._delete_state()
-
-    def _stop_functions(self) -> None:
-        for function in self._functions.values():
-            with _activate(function.config):
-                function.invoker.close()
-        if self._app_config is not None and function_config.config.active is self._app_config:
-            function_config.config.active = None
+        self._cleanup.close()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def __del__(self) -> None:
-        if not sys.is_finalizing() and hasattr(self, "_delete_state"):
-            self.close()
 
     def _flush(self) -> None:
         """Flush all buffered rows, including those that `on_stream` functions produce as a result."""
@@ -369,6 +363,26 @@ def _get_due_s(invoker: FunctionInvoker) -> float:
     return invoker.flush_at_s if invoker.declaration.continuous else invoker.due_s
 
 
+def _close_abandoned_kit(cleanup: contextlib.ExitStack) -> None:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        cleanup.close()
+    else:
+        # The garbage collector has interrupted an event loop, inside which those of the functions cannot run.
+        atexit.register(cleanup.close)
+
+
+def _stop_function(invoker: FunctionInvoker, file_config: function_config.FileConfig) -> None:
+    with _activate(file_config):
+        invoker.close()
+
+
+def _deactivate(file_config: function_config.FileConfig) -> None:
+    if function_config.config.active is file_config:
+        function_config.config.active = None
+
+
 @contextlib.contextmanager
 def _activate(file_config: function_config.FileConfig | None) -> Iterator[None]:
     previous = function_config.config.active
@@ -384,7 +398,6 @@ def _encode_payload(payload: object) -> bytes:
         return payload
     if isinstance(payload, str):
         return payload.encode()
-    import json
 
     try:
         return json.dumps(payload).encode()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import types
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -36,6 +38,27 @@ def make(tmp_path: Path) -> Iterator[Make]:
 
     with kits:
         yield made
+
+
+@pytest.mark.parametrize("collection", ["gc.collect()", "asyncio.run(collect())", "pass"])
+def test_kit_that_is_never_closed_ends_its_async_function_without_a_warning(tmp_path: Path, collection: str) -> None:
+    (tmp_path / "meter.py").write_text(
+        HEAD + "@continuous\nasync def meter():\n"
+        "    folder = state_dir()\n    try:\n        while True: yield 1\n"
+        "    finally:\n        print(folder.is_dir(), folder)\n"
+    )
+    script = (
+        "import asyncio, gc\nfrom edgewater.testing import FunctionKit\n"
+        "async def collect(): gc.collect()\n"
+        "gc.disable()\ncycle = [FunctionKit('meter.py')]\ncycle[0].pull()\ncycle.append(cycle)\ndel cycle\n"
+    )
+
+    command = [sys.executable, "-W", "error", "-c", script + collection]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert result.stderr == ""
+    existed, _, folder = result.stdout.strip().partition(" ")
+    assert (existed, Path(folder).exists()) == ("True", False)
 
 
 class TestTime:
