@@ -30,7 +30,17 @@ if TYPE_CHECKING:
 __all__ = ["add_replay_command"]
 
 _FORMATS = ("csv", "jsonl", "parquet")
-_FILE_OPTIONS = ("date-order", "interval", "start", "missing", "decimal", "encoding", "sheet", "header-line")
+_FILE_OPTIONS = (
+    "date-order",
+    "interval",
+    "start",
+    "repeated-hour",
+    "missing",
+    "decimal",
+    "encoding",
+    "sheet",
+    "header-line",
+)
 _TIME_UNITS = ("auto", "s", "ms", "us", "ns")
 _EXIT_INTERRUPTED = 130
 _EXAMPLES = """examples:

@@ -41,8 +41,8 @@ __all__ = ["Replay", "ReplayOptions", "ReplayResult"]
 
 DEVICES_MAX = 4096
 _FLUSH_INTERVAL_S = 0.2
-_ANSWER_OPTIONS = ("date_order", "decimal", "encoding", "missing")
-"""The options that appended rows can make necessary."""
+_ANSWER_OPTIONS = ("date_order", "decimal", "encoding", "missing", "repeated_hour")
+"""The options that can become necessary after a part of the file was sent."""
 
 
 @dataclass(frozen=True, kw_only=True)

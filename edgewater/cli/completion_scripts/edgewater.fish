@@ -212,6 +212,7 @@ complete -c edgewater -n '_shtab_edgewater_using agent replay' -l config -xka "(
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l date-order -x -d 'field order in dates such as 03/04/2024: dmy, mdy or ymd'
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l interval -x -d 'interval length, if a column next to the date numbers the intervals of each day'
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l start -x -d 'start time of a file whose timestamps count from 0, or have no date'
+complete -c edgewater -n '_shtab_edgewater_using agent replay' -l repeated-hour -x -d 'first or second, for a file that begins in the hour that repeats in autumn'
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l missing -x -d 'mark of a missing reading: --missing=-999, MM, or wind=99 for one column; `none` keeps all'
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l decimal -x -d 'decimal separator: . or ,'
 complete -c edgewater -n '_shtab_edgewater_using agent replay' -l encoding -x -d 'text encoding, such as cp1252 or utf-16 (default: UTF-8)'

@@ -174,6 +174,7 @@ _shtab_edgewater_agent_replay_options=(
   "--date-order[field order in dates such as 03\/04\/2024\: dmy, mdy or ymd]:date_order:"
   "--interval[interval length, if a column next to the date numbers the intervals of each day]:interval:"
   "--start[start time of a file whose timestamps count from 0, or have no date]:start:"
+  "--repeated-hour[first or second, for a file that begins in the hour that repeats in autumn]:repeated_hour:"
   "*--missing[mark of a missing reading\: --missing\=-999, MM, or wind\=99 for one column\; \`none\` keeps all]:missing:"
   "--decimal[decimal separator\: . or ,]:decimal:"
   "--encoding[text encoding, such as cp1252 or utf-16 (default\: UTF-8)]:encoding:"

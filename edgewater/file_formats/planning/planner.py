@@ -135,7 +135,7 @@ def _plan(path: Path, options: FileOptions, *, default_zone: str, numbers_only: 
 
     plan = assume_zone(assign_column_roles(profile, options, notes, numbers_only=numbers_only), default_zone)
     stats = early_scan.span if early_scan.span is not None and early_scan.span.applies_to(plan) else None
-    plan, sample = _add_time_range(path, plan, "first" if numbers_only else options.repeated_hour, stats)
+    plan, sample = _add_time_range(path, plan, options.repeated_hour, stats)
     if numbers_only:
         return plan
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from edge_agent.spool_file import FILE_NAME
 from edgewater import limits
 from edgewater.errors import StopError
 from edgewater.file_formats import FileOptions
+from edgewater.file_formats.planning import planner
 from edgewater.protocol import wire
 from tests.support.fakes.replay_harness import DirectSenderPool, SimulatedKill, Site
 
@@ -133,6 +135,34 @@ def test_answer_about_appended_rows_does_not_send_the_earlier_ones_again(tmp_pat
         site.run()
     assert [site.run(others=FileOptions(decimal=mark)).rows for mark in ",,."] == [1, 0, 2]
     assert [value for *_, value in site.readings()] == [0, 1.251, 0, 1251]
+
+
+AUTUMN_ROWS = "t,a\n2025-10-26 02:30,1\n2025-10-26 03:30,2\n"
+
+
+def list_utc_times(site: Site) -> list[str]:
+    return [f"{datetime.fromtimestamp(ts_us / 1e6, UTC):%H:%M}" for _, ts_us, _, _ in site.readings()]
+
+
+@pytest.mark.parametrize(("answer", "start"), [("first", "00:30"), ("second", "01:30")])
+def test_replay_asks_about_a_file_that_begins_in_the_repeated_hour(tmp_path: Path, answer: str, start: str) -> None:
+    site = Site(tmp_path, timezone="Europe/Berlin")
+    site.file.write_text(AUTUMN_ROWS)
+    with pytest.raises(StopError, match=f"--repeated-hour {answer}"):
+        site.run()
+
+    site.run(others=FileOptions(repeated_hour=answer))
+
+    assert list_utc_times(site) == [start, "02:30"]
+
+
+def test_replay_that_took_the_first_hour_without_asking_goes_on_with_that_answer(tmp_path: Path) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(planner, "choose_first_hour", lambda plan, *_: plan.time)
+        site = replay_and_append(tmp_path, AUTUMN_ROWS, "2025-10-26 04:30,3\n", timezone="Europe/Berlin")
+
+    assert site.run(others=FileOptions(repeated_hour="first")).rows == 1
+    assert list_utc_times(site) == ["00:30", "02:30", "03:30"]
 
 
 def test_appended_number_that_contradicts_the_given_decimal_separator_is_a_dead_letter(tmp_path: Path) -> None:
