@@ -77,6 +77,16 @@ def test_heading_of_the_overview_counts_an_offline_device_beside_other_problems(
     assert list_texts(browser, "#well") == ["2 problems need attention"]
 
 
+def test_heading_of_the_overview_says_that_there_are_more_problems_than_it_lists(browser, stack):
+    stack.devices = [stack.device(f"relay-{number}", offline_at=time.time()) for number in range(15)]
+    stack.devices.append(stack.device("fridge-1", problem="function weigh: OSError"))
+    stack.write()
+
+    shown(browser, f"{stack.url}/", "#sum", "16 of", DESK)
+
+    assert list_texts(browser, "#well") == [f"At least {len(list_texts(browser, '#needs li'))} problems need attention"]
+
+
 def test_list_has_what_selectors_controls_and_problems_name(browser, stack):
     register(stack.directory, {"fridge-2": {"site": "north"}, "relay": {"site": "north"}})
     problem = {"control": "valve", "device": "oak-well", "cause": "unconfirmed", "text": "has a problem: no answer"}

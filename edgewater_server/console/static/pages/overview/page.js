@@ -57,7 +57,9 @@ function describeHealth(overview, problems, outOfLimits, troubled) {
       : "Edgewater is running. No device has sent anything yet.";
   }
   if (needs.length) {
-    return `${countOf(problems.length, "problem needs", "problems need")} attention`;
+    const listed = new Set([...problems, ...overview.open_alarms].map(({ device }) => device).filter(Boolean));
+    const count = countOf(problems.length, "problem needs", "problems need");
+    return (troubled ?? 0) > listed.size ? `At least ${count} attention` : `${count} attention`;
   }
   if (openAlarms) {
     return html`<a href="alarms.html">${countOf(openAlarms, "open alarm")}</a>`;
