@@ -139,12 +139,17 @@ def _set(arguments: argparse.Namespace) -> int:
 
 def _check_and_change(arguments: argparse.Namespace, lake: Commits, changes: Mapping[str, Mapping[str, str]]) -> None:
     from edgewater_server.console.access.device_moves import check_registry_change
+    from edgewater_server.console.unknown_readings import find_unknown_readings
     from edgewater_server.status.expectations import change_registry
-    from lake.names.registry_patterns import describe_pattern_keys
+    from lake.names.checker import looks_like_pattern
 
     snapshot = lake.snapshot()
     warnings = check_registry_change(arguments.dir, snapshot, changes, share_history=arguments.share_history)
-    warnings += describe_pattern_keys(snapshot, changes)
+    # Scripts and spreadsheets often describe readings in advance, so a name that is merely new gets no warning.
+    for unknown in find_unknown_readings(snapshot, changes):
+        if unknown.nearest or looks_like_pattern(unknown.name):
+            warnings.append(str(unknown))
+
     change_registry(arguments.dir, lake, changes)
     for warning in warnings:
         print(f"warning: {escape_text(warning)}", file=sys.stderr)

@@ -17,13 +17,10 @@ from edgewater.protocol.names import get_gateway
 from edgewater_server.status.expectations import change_registry
 from lake.commits import Commits
 from lake.devices.registry import apply_changes, get_existing_labels, make_metadata_lookup, parse_value, read_registry
-from lake.names.checker import check_names, list_stream_tables
-from lake.names.references import Kind, Reference
-from lake.snapshots.internal_snapshot import InternalSnapshot
-from lake.views.inheritance import get_inherited_keys, is_inheritable
+from lake.views.inheritance import get_inherited_keys
 
 from .access.device_moves import check_registry_change
-from .dashboards.job_columns import list_job_columns
+from .unknown_readings import find_unknown_readings
 
 __all__ = ["ChangedMeanwhileError", "save_details"]
 
@@ -70,7 +67,7 @@ def save_details(
         _check_unchanged(seen, before, after)
         warnings = check_registry_change(directory, snapshot, {device: values}, share_history=share_history)
         warnings += _describe_inherited_values(device, values, after)
-        warnings += _describe_unknown_readings(snapshot, values)
+        warnings += map(str, find_unknown_readings(snapshot, {device: values}))
 
         change_registry(directory, lake, {device: values})
     return warnings
@@ -98,29 +95,3 @@ def _describe_inherited_values(device: str, values: Mapping[str, str], after: Ma
                 "A device can have another value, but cannot clear that one."
             )
     return warnings
-
-
-def _describe_unknown_readings(snapshot: InternalSnapshot, values: Mapping[str, str]) -> list[str]:
-    """Return a warning for each reading that is probably misspelt. It may still come, so it is not refused."""
-    names = {key.rpartition(".")[0] for key, value in values.items() if value and not is_inheritable(key)} - {""}
-    for table in list_stream_tables(snapshot):
-        names -= _name_columns(table, [column.name for column in snapshot.columns(table)])
-    if not names:
-        return []
-
-    unmatched = check_names(snapshot, [Reference("The change", Kind.ANY_READING, name) for name in sorted(names)])
-    # A job's column takes its unit and limits from the registry too. Listing those columns can be slow.
-    job_columns = _list_job_column_names(snapshot) if unmatched else set()
-    return [str(warning) for warning in unmatched if warning.name not in job_columns]
-
-
-def _list_job_column_names(snapshot: InternalSnapshot) -> set[str]:
-    names = set()
-    for table in list_job_columns(snapshot):
-        names |= _name_columns(table["stream"], [*table["columns"], *table["text_columns"]])
-    return names
-
-
-def _name_columns(table: str, columns: list[str]) -> set[str]:
-    """Return the names by which the registry can mean these columns: with and without their table."""
-    return {*columns, *(f"{table}.{column}" for column in columns)}

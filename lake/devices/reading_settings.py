@@ -13,6 +13,7 @@ from enum import StrEnum
 __all__ = [
     "CounterRestarts",
     "ReadingKind",
+    "find_setting_key",
     "get_counter_restarts",
     "get_reading_kind",
     "get_reading_setting",
@@ -51,12 +52,18 @@ def list_setting_keys(stream: str, reading: str, settings: Iterable[str]) -> lis
     return [f"{name}.{setting}" for setting in settings for name in list_registry_names(stream, reading)]
 
 
+def find_setting_key(values: Mapping[str, str], stream: str, reading: str, setting: str) -> str | None:
+    """Return the key from which `setting` comes, or None if it is unset."""
+    for name in list_registry_names(stream, reading):
+        if values.get(key := f"{name}.{setting}"):
+            return key
+    return None
+
+
 def get_reading_setting(values: Mapping[str, str], stream: str, reading: str, setting: str) -> str:
     """Return a `setting` such as the unit, or an empty string if it is unset. A reading has an empty `stream`."""
-    for name in list_registry_names(stream, reading):
-        if value := values.get(f"{name}.{setting}"):
-            return value
-    return ""
+    key = find_setting_key(values, stream, reading, setting)
+    return "" if key is None else values[key]
 
 
 def get_reading_kind(values: Mapping[str, str], stream: str, reading: str) -> ReadingKind | None:

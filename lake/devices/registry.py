@@ -27,7 +27,14 @@ from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.suggestions import find_closest_name
 from lake.devices.expectation import RETIRED, is_retired, may_be_silent
-from lake.devices.reading_settings import CounterRestarts, ReadingKind, names_a_counter, parse_limit
+from lake.devices.reading_settings import (
+    CounterRestarts,
+    ReadingKind,
+    find_setting_key,
+    list_registry_names,
+    names_a_counter,
+    parse_limit,
+)
 from lake.devices.state_colours import parse_state_colours
 from lake.views.inheritance import inherit_values
 from lake.views.registry_tables import (
@@ -271,17 +278,33 @@ def _check_reading_settings(snapshot: InternalSnapshot, changes: Mapping[tuple[s
     for device, reading in with_restarts:
         if not any(names_a_counter(get_values(name), reading) for name in list_affected(device)):
             raise NotACounterError(device, reading)
+
+    columns_by_name = _list_columns_by_name(snapshot)
     for device, reading in with_limits:
         for name in list_affected(device):
-            _check_order_of_limits(name, reading, get_values(name))
+            for stream, column in [("", reading), *columns_by_name[reading]]:
+                _check_order_of_limits(name, stream, column, get_values(name))
 
 
-def _check_order_of_limits(device: str, reading: str, values: Mapping[str, str]) -> None:
-    low, high = values.get(f"{reading}.low", ""), values.get(f"{reading}.high", "")
-    low_limit, high_limit = parse_limit(low), parse_limit(high)
-    if low_limit is not None and high_limit is not None and low_limit > high_limit:
+def _list_columns_by_name(snapshot: InternalSnapshot) -> defaultdict[str, list[tuple[str, str]]]:
+    """Return the tables and columns that each name in the registry applies to, such as `rms` or `vibration.rms`."""
+    columns = defaultdict(list)
+    for table in snapshot.tables:
+        for column in snapshot.columns(table):
+            for name in list_registry_names(table, column.name):
+                columns[name].append((table, column.name))
+    return columns
+
+
+def _check_order_of_limits(device: str, stream: str, reading: str, values: Mapping[str, str]) -> None:
+    low_key, high_key = (find_setting_key(values, stream, reading, setting) for setting in ("low", "high"))
+    if low_key is None or high_key is None:
+        return
+
+    low, high = parse_limit(values[low_key]), parse_limit(values[high_key])
+    if low is not None and high is not None and low > high:
         raise RejectError(
-            f"{reading}.low={low} is above {reading}.high={high} for {quote_value(device)}, "
+            f"{low_key}={values[low_key]} is above {high_key}={values[high_key]} for {quote_value(device)}, "
             "so every value would be out of limits; change one of them"
         )
 

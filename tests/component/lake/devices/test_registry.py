@@ -117,6 +117,31 @@ def test_set_and_import_refuse_a_low_limit_above_the_high_one_and_store_nothing(
     assert devices("set", "MAR-7", "temperature.low=2", "temperature.high=2")[0] == 0
 
 
+def test_limit_of_a_streams_column_is_compared_with_the_general_one_that_applies_beside_it(place, devices) -> None:
+    with lake.open(place) as here:
+        here.commit({"vibration": pa.table({"device": ["pump-7"], "rms": [1.0]})})
+    assert devices("set", "pump-7", "rms.high=5")[0] == 0
+    assert devices("set", "pump-7", "vibration.rms.low=3")[0] == 0
+
+    assert "vibration.rms.low=6 is above rms.high=5" in devices("set", "pump-7", "vibration.rms.low=6")[1]
+    assert "vibration.rms.low=3 is above rms.high=2" in devices("set", "pump-7", "rms.high=2")[1]
+    assert devices("set", "pump-7", "rms.high=2", "vibration.rms.high=9")[0] == 0
+    # Without a table `motor`, this is another reading, whose name has a dot.
+    assert devices("set", "pump-7", "motor.rms.low=6")[0] == 0
+
+
+def test_set_and_import_warn_of_a_misspelt_reading_and_store_its_value(devices, tmp_path) -> None:
+    sheet = tmp_path / "devices.csv"
+    sheet.write_text("device,temprature.low\npump-7,2\n")
+
+    for arguments in (("set", "pump-7", "temprature.high=8"), ("import", sheet)):
+        status, output = devices(*arguments)
+        assert status == 0
+        assert "did you mean 'temperature'?" in output
+    assert devices("show", "pump-7")[1].splitlines() == ["temprature.low=2", "temprature.high=8"]
+    assert "warning" not in devices("set", "pump-7", "temprature.high=", "temperature.high=8", "flow.high=3")[1]
+
+
 def test_limit_can_be_set_beside_a_text_that_a_users_transaction_has_stored(place, devices) -> None:
     row = {"device": "MAR-7", "reading": "power", "changed_at": datetime.now(UTC), "low": "none"}
     with open_commits(place) as commits:

@@ -1,0 +1,41 @@
+"""Warn of a change of the device registry that names a reading or a column which the lake does not have."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from edgewater.settings.unmatched_names import UnmatchedName
+from edgewater_server.console.dashboards.job_columns import list_job_columns
+from lake.names.checker import check_names, list_stream_tables
+from lake.names.references import Kind, Reference
+from lake.snapshots.internal_snapshot import InternalSnapshot
+from lake.views.inheritance import is_inheritable
+
+__all__ = ["find_unknown_readings"]
+
+
+def find_unknown_readings(snapshot: InternalSnapshot, changes: Mapping[str, Mapping[str, str]]) -> list[UnmatchedName]:
+    """Return a warning for each such name in `changes` (device -> key -> value). A device may still send it."""
+    keys = {key for values in changes.values() for key, value in values.items() if value}
+    names = {key.rpartition(".")[0] for key in keys if not is_inheritable(key)} - {""}
+    for table in list_stream_tables(snapshot):
+        names -= _name_columns(table, [column.name for column in snapshot.columns(table)])
+    if not names:
+        return []
+
+    unmatched = check_names(snapshot, [Reference("The change", Kind.ANY_READING, name) for name in sorted(names)])
+    # A job's column takes its unit and limits from the registry too. Listing those columns can be slow.
+    job_columns = _list_job_column_names(snapshot) if unmatched else set()
+    return [warning for warning in unmatched if warning.name not in job_columns]
+
+
+def _list_job_column_names(snapshot: InternalSnapshot) -> set[str]:
+    names = set()
+    for table in list_job_columns(snapshot):
+        names |= _name_columns(table["stream"], [*table["columns"], *table["text_columns"]])
+    return names
+
+
+def _name_columns(table: str, columns: list[str]) -> set[str]:
+    """Return the names by which the registry can mean these columns: with and without their table."""
+    return {*columns, *(f"{table}.{column}" for column in columns)}
