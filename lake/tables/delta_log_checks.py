@@ -15,6 +15,7 @@ from lake.tables.delta_handle import (
     DeltaHandle,
     open_stored_version,
 )
+from lake.tables.delta_log_cache import checkpoint_name, read_checkpoint_hint
 from lake.tables.delta_log_cleanup import (
     parse_checkpoint_versions,
 )
@@ -66,6 +67,8 @@ def find_log_problem(storage: Storage, folder: str, lake_id: str, published: Pub
     versions = parse_record_numbers(storage.list(f"{folder}/_delta_log"))
     if published.version not in versions:
         return f"lacks version {published.version}"
+    if (checkpoint := _find_missing_checkpoint(storage, folder)) is not None:
+        return f"lacks the checkpoint of version {checkpoint}, which `_last_checkpoint` names"
 
     try:
         with open_stored_version(storage, folder, published.version) as table:
@@ -86,3 +89,12 @@ def find_log_problem(storage: Storage, folder: str, lake_id: str, published: Pub
     if published.columns is not None and columns != {column.name: column.type for column in published.columns}:
         return "has other columns than the transaction log"
     return None
+
+
+def _find_missing_checkpoint(storage: Storage, folder: str) -> int | None:
+    """Return the hint's version if its checkpoint is gone. deltalake 1.8 reads such a log, but 1.6 fails."""
+    version = read_checkpoint_hint(storage, folder)
+    if version is None or checkpoint_name(version) in storage.list(f"{folder}/_delta_log"):
+        return None
+    # Maintenance may have written a newer checkpoint and deleted this one in the meantime.
+    return version if read_checkpoint_hint(storage, folder) == version else None

@@ -81,7 +81,7 @@ KINDS = {
 def list_cases():
     for name, kind in KINDS.items():
         for damage, outcome in zip((flip, truncate, delete), kind.outcomes, strict=True):
-            is_in_ci = damage is truncate or name in ("readings", "record after a checkpoint")
+            is_in_ci = damage is truncate or name in ("readings", "record after a checkpoint", "Delta checkpoint")
             marks = [] if is_in_ci else [pytest.mark.extended]
             yield pytest.param(kind, damage, outcome, id=f"{name}-{damage.__name__}", marks=marks)
 
