@@ -117,9 +117,11 @@ class ObjectStorage:
         """
         path = f"{paths.STAGING}/{paths.new_id()}"
         try:
-            # A new SeaweedFS takes about 15 s for its first write. With the race, that would exceed the timeout.
             self.create(path, b"first", "lake.probe")
             overwrote = self.create(path, b"again", "lake.probe")
+            # A new SeaweedFS holds its second write for 13 s or more. With the race, that would exceed the timeout.
+            with self.open_output(path) as output:
+                output.write(b"second")
             self.delete(path)
             with ThreadPoolExecutor(_PROBES, "lake-probe") as executor:
                 # A lost response makes the winner look like a loser, so zero winners is acceptable.

@@ -11,6 +11,7 @@ import os
 import random
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -162,6 +163,23 @@ def test_storage_creates_each_name_once_and_lists_reads_and_deletes(place: str) 
     assert storage.list("none") == []
     with pytest.raises(StopError, match="has a gap or half a file"):
         storage.lock_exclusively("t")  # An object store is never repaired by deleting later records.
+
+
+def test_probe_begins_its_race_after_the_second_write_which_a_new_seaweedfs_holds(place: str, monkeypatch) -> None:
+    import obstore
+
+    put = obstore.put
+    writers = []
+
+    def record_writer(*arguments, **options):
+        result = put(*arguments, **options)
+        writers.append(threading.current_thread())
+        return result
+
+    monkeypatch.setattr(obstore, "put", record_writer)
+    _storage(place).make_folders()
+
+    assert writers[:2] == [threading.current_thread()] * 2
 
 
 @pytest.mark.parametrize("store", ["seaweedfs"], indirect=True)
