@@ -68,9 +68,10 @@ def test_timezone_option_applies_only_to_naive_timestamps(tmp_path: Path) -> Non
     assert read("1706702400") == NOON
 
 
-def test_repeated_dst_hour_defaults_to_the_first_and_skipped_hour_is_an_error(tmp_path: Path) -> None:
+def test_repeated_dst_hour_is_the_chosen_one_and_skipped_hour_is_an_error(tmp_path: Path) -> None:
     berlin = {"timezone": "Europe/Berlin"}
-    assert time_of(tmp_path, "2024-10-27T02:30:00", **berlin) == time_of(tmp_path, "2024-10-27T00:30:00Z")
+    first = time_of(tmp_path, "2024-10-27T02:30:00", repeated_hour="first", **berlin)
+    assert first == time_of(tmp_path, "2024-10-27T00:30:00Z")
     with pytest.raises(StopError, match=r"does not exist in Europe/Berlin(.|\n)*--timezone Etc/GMT-1"):
         time_of(tmp_path, "2024-03-31T02:30:00", **berlin)
 
