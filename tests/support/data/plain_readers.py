@@ -14,6 +14,7 @@ import polars as pl
 import pyarrow as pa
 import pyarrow.dataset
 from deltalake import DeltaTable
+from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 __all__ = ["READERS", "count_rows", "files_of"]
 
@@ -74,7 +75,9 @@ def _duckdb(folder: Path, version: int | None) -> Rows:
 
 
 def _duckdb_on_deltalake(folder: Path, version: int | None) -> Rows:
-    table = DeltaTable(folder, version=version).to_pyarrow_dataset()
+    # deltalake's own file system needs the GIL, which pyarrow keeps while it starts DuckDB's scan. That can deadlock.
+    files = SubTreeFileSystem(str(folder), LocalFileSystem())
+    table = DeltaTable(folder, version=version).to_pyarrow_dataset(filesystem=files)
     with duckdb.connect() as connection:
         rows: Rows = connection.from_arrow(table).to_arrow_table().to_pylist()
         return rows

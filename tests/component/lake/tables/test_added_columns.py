@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, Field
 from deltalake.schema import PrimitiveType
+from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 import lake
 from edgewater.errors import FencedError, LimitError, RejectError, StopError
@@ -72,7 +73,8 @@ def test_other_readers_see_added_columns_in_old_and_new_files(here: lake.Lake) -
     assert list(zip(table["a"].to_pylist(), table["b"].to_pylist(), strict=True)) == expected
     frame = pl.scan_delta(_folder(here)).sort("a").collect()
     assert frame.select("a", "b").rows() == expected
-    dataset = DeltaTable(_folder(here)).to_pyarrow_dataset()
+    files = SubTreeFileSystem(str(_folder(here)), LocalFileSystem())
+    dataset = DeltaTable(_folder(here)).to_pyarrow_dataset(filesystem=files)
     with duckdb.connect() as connection:
         assert connection.from_arrow(dataset).order("a").project("a, b").fetchall() == expected
 
