@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater_server.console.dashboards.job_columns import list_job_columns
-from lake.names.checker import check_names, list_stream_tables
+from lake.names.checker import check_names, list_stream_tables, looks_like_pattern
 from lake.names.references import Kind, Reference
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.views.inheritance import is_inheritable
@@ -23,7 +23,9 @@ def find_unknown_readings(snapshot: InternalSnapshot, changes: Mapping[str, Mapp
     if not names:
         return []
 
-    unmatched = check_names(snapshot, [Reference("The change", Kind.ANY_READING, name) for name in sorted(names)])
+    # The number of warnings is limited. A pattern is certainly wrong, so it comes first.
+    ordered = sorted(names, key=lambda name: (not looks_like_pattern(name), name))
+    unmatched = check_names(snapshot, [Reference("The change", Kind.ANY_READING, name) for name in ordered])
     # A job's column takes its unit and limits from the registry too. Listing those columns can be slow.
     job_columns = _list_job_column_names(snapshot) if unmatched else set()
     return [warning for warning in unmatched if warning.name not in job_columns]

@@ -142,6 +142,12 @@ def test_set_and_import_warn_of_a_misspelt_reading_and_store_its_value(devices, 
     assert "warning" not in devices("set", "pump-7", "temprature.high=", "temperature.high=8", "flow.high=3")[1]
 
 
+def test_pattern_gets_its_warning_among_many_new_readings(devices) -> None:
+    new_readings = [f"channel{number}.unit=V" for number in range(30)]
+
+    assert "'disk.*', which is not a pattern" in devices("set", "pump-7", *new_readings, "disk.*.high=90")[1]
+
+
 def test_limit_can_be_set_beside_a_text_that_a_users_transaction_has_stored(place, devices) -> None:
     row = {"device": "MAR-7", "reading": "power", "changed_at": datetime.now(UTC), "low": "none"}
     with open_commits(place) as commits:
