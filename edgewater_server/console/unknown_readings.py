@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater_server.console.dashboards.job_columns import list_job_columns
+from lake.devices.reading_settings import list_registry_names
 from lake.names.checker import check_names, list_stream_tables, looks_like_pattern
 from lake.names.references import Kind, Reference
 from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -15,7 +16,7 @@ __all__ = ["find_unknown_readings"]
 
 
 def find_unknown_readings(snapshot: InternalSnapshot, changes: Mapping[str, Mapping[str, str]]) -> list[UnmatchedName]:
-    """Return a warning for each such name in `changes` (device -> key -> value). A device may still send it."""
+    """Return the readings and columns that `changes` (device -> key -> value) name and the lake does not have yet."""
     keys = {key for values in changes.values() for key, value in values.items() if value}
     names = {key.rpartition(".")[0] for key in keys if not is_inheritable(key)} - {""}
     for table in list_stream_tables(snapshot):
@@ -40,4 +41,4 @@ def _list_job_column_names(snapshot: InternalSnapshot) -> set[str]:
 
 def _name_columns(table: str, columns: list[str]) -> set[str]:
     """Return the names by which the registry can mean these columns: with and without their table."""
-    return {*columns, *(f"{table}.{column}" for column in columns)}
+    return {name for column in columns for name in list_registry_names(table, column)}

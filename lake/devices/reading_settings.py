@@ -25,7 +25,7 @@ __all__ = [
 
 
 class ReadingKind(StrEnum):
-    """What a reading is, if it is not a sampled measurement. The kind steers charts and rules, never SQL."""
+    """The kind of a reading that is not a sampled measurement. It affects charts and rules, but not SQL."""
 
     COUNTER = "counter"
     """A running total, such as a meter's."""

@@ -282,8 +282,9 @@ def _check_reading_settings(snapshot: InternalSnapshot, changes: Mapping[tuple[s
     columns_by_name = _list_columns_by_name(snapshot)
     for device, reading in with_limits:
         for name in list_affected(device):
+            values = get_values(name)
             for stream, column in [("", reading), *columns_by_name[reading]]:
-                _check_order_of_limits(name, stream, column, get_values(name))
+                _check_order_of_limits(name, stream, column, values)
 
 
 def _list_columns_by_name(snapshot: InternalSnapshot) -> defaultdict[str, list[tuple[str, str]]]:

@@ -64,10 +64,16 @@ class PublishedTable:
 
 def find_log_problem(storage: Storage, folder: str, lake_id: str, published: PublishedTable) -> str | None:
     """Return how a Delta log contradicts the transaction log, or None. Raise RetryError if the storage fails."""
-    versions = parse_record_numbers(storage.list(f"{folder}/_delta_log"))
+    checkpoint = read_checkpoint_hint(storage, folder)
+    names = storage.list(f"{folder}/_delta_log")
+    versions = parse_record_numbers(names)
     if published.version not in versions:
         return f"lacks version {published.version}"
-    if (checkpoint := _find_missing_checkpoint(storage, folder)) is not None:
+
+    # deltalake 1.8 reads a log without the hint's checkpoint, but 1.6 fails. The hint is read again, because
+    # maintenance may have written a newer checkpoint and deleted this one in the meantime.
+    is_missing = checkpoint is not None and checkpoint_name(checkpoint) not in names
+    if is_missing and read_checkpoint_hint(storage, folder) == checkpoint:
         return f"lacks the checkpoint of version {checkpoint}, which `_last_checkpoint` names"
 
     try:
@@ -89,12 +95,3 @@ def find_log_problem(storage: Storage, folder: str, lake_id: str, published: Pub
     if published.columns is not None and columns != {column.name: column.type for column in published.columns}:
         return "has other columns than the transaction log"
     return None
-
-
-def _find_missing_checkpoint(storage: Storage, folder: str) -> int | None:
-    """Return the hint's version if its checkpoint is gone. deltalake 1.8 reads such a log, but 1.6 fails."""
-    version = read_checkpoint_hint(storage, folder)
-    if version is None or checkpoint_name(version) in storage.list(f"{folder}/_delta_log"):
-        return None
-    # Maintenance may have written a newer checkpoint and deleted this one in the meantime.
-    return version if read_checkpoint_hint(storage, folder) == version else None

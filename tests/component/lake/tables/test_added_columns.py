@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import duckdb
 import polars as pl
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, Field
 from deltalake.schema import PrimitiveType
-from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 import lake
 from edgewater.errors import FencedError, LimitError, RejectError, StopError
@@ -28,6 +26,7 @@ from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Abort, Column, Decision, TableChange
 from lake.transaction_log.schema_rules import evolve_schema, keeps_file_types_consistent
 from tests.support.data.lake_rows import readings
+from tests.support.data.plain_readers import READERS
 
 A, B = Column("a", "long"), Column("b", "string")
 
@@ -73,10 +72,8 @@ def test_other_readers_see_added_columns_in_old_and_new_files(here: lake.Lake) -
     assert list(zip(table["a"].to_pylist(), table["b"].to_pylist(), strict=True)) == expected
     frame = pl.scan_delta(_folder(here)).sort("a").collect()
     assert frame.select("a", "b").rows() == expected
-    files = SubTreeFileSystem(str(_folder(here)), LocalFileSystem())
-    dataset = DeltaTable(_folder(here)).to_pyarrow_dataset(filesystem=files)
-    with duckdb.connect() as connection:
-        assert connection.from_arrow(dataset).order("a").project("a, b").fetchall() == expected
+    rows = READERS["duckdb on deltalake's dataset"](_folder(here), None)
+    assert sorted((row["a"], row["b"]) for row in rows) == expected
 
 
 @pytest.mark.parametrize(
