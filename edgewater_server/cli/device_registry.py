@@ -141,15 +141,11 @@ def _check_and_change(arguments: argparse.Namespace, lake: Commits, changes: Map
     from edgewater_server.console.access.device_moves import check_registry_change
     from edgewater_server.console.unknown_readings import find_unknown_readings
     from edgewater_server.status.expectations import change_registry
-    from lake.names.checker import looks_like_pattern
 
     snapshot = lake.snapshot()
     warnings = check_registry_change(arguments.dir, snapshot, changes, share_history=arguments.share_history)
     # Scripts and spreadsheets often describe readings in advance, so a name that is merely new gets no warning.
-    for unknown in find_unknown_readings(snapshot, changes):
-        if unknown.nearest or looks_like_pattern(unknown.name):
-            warnings.append(str(unknown))
-
+    warnings += map(str, find_unknown_readings(snapshot, changes, only_mistakes=True))
     change_registry(arguments.dir, lake, changes)
     for warning in warnings:
         print(f"warning: {escape_text(warning)}", file=sys.stderr)
