@@ -81,3 +81,9 @@ def test_only_a_reading_that_does_not_exist_gets_a_warning(save):
 
     assert "'temprature'" in warning
     assert "did you mean 'temperature'?" in warning
+
+
+def test_new_reading_gets_a_warning_although_it_resembles_no_other(save):
+    (warning,) = save({"flow.unit": "l/s"})
+
+    assert "'flow', which no device has sent yet" in warning
