@@ -2,7 +2,7 @@
 
 This file is also the bundle's `__main__.py`, so it imports only the standard library.
 
-    python3 edgewater-0.10.0-aarch64.pyz install --device pump-7 --mqtt mqtts://broker.example
+    python3 edgewater-0.11.0-aarch64.pyz install --device pump-7 --mqtt mqtts://broker.example
 
 Guarantees: nothing is run if a wheel's checksum is wrong. The wheels are unpacked into a temporary folder, which is
 removed afterwards.

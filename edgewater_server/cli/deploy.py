@@ -36,7 +36,7 @@ examples:
   edgewater deploy boiler.py --to site=north
   edgewater deploy boiler.py                    to the devices that have it now
   edgewater deploy boiler.py --to all --dry-run
-  edgewater deploy edgewater-0.10.0-aarch64.pyz --to all     upgrade the agents
+  edgewater deploy edgewater-0.11.0-aarch64.pyz --to all     upgrade the agents
 """
 
 
