@@ -6,8 +6,6 @@ from pathlib import Path
 
 from edgewater.system.files.git_ignore import ignore_in_git
 
-__all__ = ["KEEPALIVE_FILE", "ignore_agent_folder_in_git"]
-
 KEEPALIVE_FILE = "keepalive.json"
 _OWN_ENTRIES = (
     "deployments/",

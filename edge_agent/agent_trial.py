@@ -8,8 +8,6 @@ from pathlib import Path
 
 from edge_agent.install import launch
 
-__all__ = ["is_on_trial", "read_local_trial_s"]
-
 _VERDICT_DELAY_S = 30.0
 
 

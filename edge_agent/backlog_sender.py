@@ -20,8 +20,6 @@ from edge_agent.uplink.sender import Sender
 from edgewater.protocol.acknowledgements import make_visitor_nonce
 from edgewater.system.clock import Clock
 
-__all__ = ["BacklogSender"]
-
 log = logging.getLogger("edgewater.agent")
 
 

@@ -25,8 +25,6 @@ from edgewater.tls.sockets import start_tls
 
 from .settings import AgentSettings
 
-__all__ = ["could_connect_after_restart", "is_accepted"]
-
 TIMEOUT_S = 15.0
 
 log = logging.getLogger("edgewater.agent")

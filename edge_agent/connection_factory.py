@@ -18,8 +18,6 @@ from edgewater.tls.http_proxy import parse_proxy
 from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
 
-__all__ = ["AgentConnectionFactory"]
-
 
 class AgentConnectionFactory:
     """Creates the agent's MQTT connections.

@@ -23,8 +23,6 @@ from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-__all__ = ["ConnectionWatchdog"]
-
 FIRST_WAIT_S = 900.0
 WAIT_MAX_S = 6 * 3600.0
 GRACE_S = 120.0

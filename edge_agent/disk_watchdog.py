@@ -20,8 +20,6 @@ from edge_agent.stand_in import StandIn
 from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.units import format_duration
 
-__all__ = ["DiskWatchdog"]
-
 FIRST_WAIT_S = 300.0
 WAIT_MAX_S = 6 * 3600.0
 RECOVERED_S = 3600.0

@@ -13,8 +13,6 @@ from edge_agent.uplink.sender import Sender
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
-__all__ = ["Drain"]
-
 ONCE_DRAIN_TIMEOUT_S = 30.0
 """The drain timeout of a single run if `drain_timeout_s` is not set."""
 STAND_IN_DRAIN_TIMEOUT_S = 5.0

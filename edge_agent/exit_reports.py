@@ -31,8 +31,6 @@ from .settings import AgentSettings, resolve_device_name
 from .spool.errors import SpoolLockedError
 from .uplink.health_reports import REPORT_INTERVAL_S, find_agent_version
 
-__all__ = ["describe_exit", "reporting_exit", "should_report_exits"]
-
 FIRST_WAIT_S = 60.0
 WAIT_MAX_S = 86_400.0
 RECOVERED_S = 3600.0

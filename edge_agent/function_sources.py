@@ -11,8 +11,6 @@ from edge_agent.functions.supervision.supervisor import FunctionSource
 from edgewater.errors import EdgewaterError, SettingsError, StopError
 from edgewater.system.shared_files.last_good_files import is_under_up, locate, modules_path
 
-__all__ = ["SourceReloader", "resolve_sources"]
-
 BUILTINS = ("host",)
 
 log = logging.getLogger("edgewater.agent")

@@ -13,8 +13,6 @@ from types import CodeType, ModuleType
 
 from .functions.user_errors import CLEANUP_S, TimeoutExit
 
-__all__ = ["RealTimeLimit", "SharedVariableCheck", "list_helper_modules"]
-
 
 def _interrupt(*_: object) -> None:
     raise TimeoutExit

@@ -18,8 +18,6 @@ from edgewater.system.clock import Clock
 
 from .functions.ipc_messages import CallOnce
 
-__all__ = ["RUN_S", "SingleRun"]
-
 RUN_S = 60.0
 
 log = logging.getLogger("edgewater.agent")

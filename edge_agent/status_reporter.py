@@ -24,8 +24,6 @@ from edgewater.status.status_file import StatusFile
 if TYPE_CHECKING:
     from edge_agent.deployments.service import DeploymentService
 
-__all__ = ["StatusReporter"]
-
 log = logging.getLogger("edgewater.agent")
 
 

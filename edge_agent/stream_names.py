@@ -17,8 +17,6 @@ from edgewater.status.base import UnmatchedNameEntry
 
 from .functions.api import FunctionDeclaration
 
-__all__ = ["StreamNameChecker"]
-
 _log = logging.getLogger("edgewater.agent")
 
 

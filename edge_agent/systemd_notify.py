@@ -12,8 +12,6 @@ import os
 import socket
 from collections.abc import MutableMapping
 
-__all__ = ["SystemdNotifier"]
-
 STATUS_INTERVAL_S = 5.0
 _STATUS_CHARACTERS_MAX = 500
 _PINGS_PER_WATCHDOG_INTERVAL = 4

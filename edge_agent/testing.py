@@ -42,8 +42,6 @@ from .functions.loader import FunctionModule, load_file, load_module
 from .functions.topic_filter import check_topic, matches
 from .kit_checks import RealTimeLimit, SharedVariableCheck, list_helper_modules
 
-__all__ = ["FunctionKit"]
-
 START_US = 1_735_689_600_000_000
 """The default start of the simulated clock: 2025-01-01 UTC."""
 BATCH_ROWS = 1000

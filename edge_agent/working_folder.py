@@ -9,8 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 
-__all__ = ["WORK_VARIABLE", "enter_working_folder"]
-
 WORK_VARIABLE = "EDGE_AGENT_WORK_DIR"
 """The installed unit sets this to the folder that has a working directory for each function file."""
 

@@ -14,8 +14,6 @@ from importlib import import_module
 from .errors import StopError
 from .server_packages import SERVER_PACKAGES, require_package
 
-__all__ = ["NameTakenError", "find_name_conflict", "import_own_package", "missing_attribute_error"]
-
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 _OWN_PACKAGES = ("edgewater", "edge_agent", *SERVER_PACKAGES)
 

@@ -12,8 +12,6 @@ import os
 import sys
 from collections.abc import Sequence
 
-__all__ = ["advise_install", "advise_install_package"]
-
 _UV_RECEIPT = "uv-receipt.toml"
 _PIPX_METADATA = "pipx_metadata.json"
 _IN_CLONE = " in your clone of Edgewater"

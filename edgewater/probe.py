@@ -10,8 +10,6 @@ import os
 import socket
 import sys
 
-__all__ = ["ADDRESS_VARIABLE", "PATHS", "main", "parse_address"]
-
 ADDRESS_VARIABLE = "EDGEWATER_HEALTH_ADDRESS"
 PATHS = {"live": "/livez", "ready": "/readyz"}
 _TIMEOUT_S = 5.0

@@ -11,8 +11,6 @@ from edgewater.install_advice import advise_install
 
 from .errors import StopError
 
-__all__ = ["SERVER_PACKAGES", "ServerPackageError", "is_left_out", "require_package"]
-
 SERVER_PACKAGES = ("edgewater_server", "lake", "stream_jobs")
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 

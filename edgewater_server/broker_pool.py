@@ -13,8 +13,6 @@ from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.host_brokers import list_brokers
 from stream_jobs.mqtt_client.pinging_connection import PingingConnection
 
-__all__ = ["BrokerPool"]
-
 _READ_MAX = 1000
 
 

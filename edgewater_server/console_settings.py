@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from edgewater.settings.loading import setting
 
-__all__ = ["ConsoleSettings"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class ConsoleSettings:

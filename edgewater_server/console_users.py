@@ -40,25 +40,6 @@ from edgewater_server.password_files import (
 )
 from lake.devices.selector import ALL, Selector, parse_selector
 
-__all__ = [
-    "FILE",
-    "FIRST_PASSWORD_FILE",
-    "FIRST_USER",
-    "LIMITED_FILE",
-    "NO_USERS_LEFT",
-    "ROLES",
-    "ConsoleUser",
-    "ConsoleUsers",
-    "Role",
-    "has_had_users",
-    "has_users",
-    "read_users",
-    "remove_user",
-    "set_limit",
-    "set_password",
-    "verify_password",
-]
-
 FILE = "console-users"
 LIMITED_FILE = "console-limited-users"
 MARKER_FILE = "console-had-users"

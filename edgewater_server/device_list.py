@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from lake.devices.last_seen import SeenDevice
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["CONSOLE_KEYS", "ListedDevice", "device_list"]
-
 CONSOLE_KEYS = ("trouble_cause", "severity", "muted_until", "connection", "controls")
 """The keys of a `ListedDevice` that `edgewater devices --json` leaves out."""
 _LOOKUPS_MAX = 1000

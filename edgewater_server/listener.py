@@ -13,15 +13,6 @@ from typing import NoReturn
 
 from edgewater.system.network.listen_addresses import listen_error
 
-__all__ = [
-    "LISTENER_VARIABLE",
-    "WAIT_COMMAND_VARIABLE",
-    "exec_with_listener",
-    "open_listener",
-    "read_wait_command",
-    "take_inherited_listener",
-]
-
 LISTENER_VARIABLE = "EDGEWATER_LISTENER_FD"
 WAIT_COMMAND_VARIABLE = "EDGEWATER_WAIT_COMMAND"
 _BACKLOG = 2048

@@ -27,17 +27,6 @@ from edgewater.errors import RetryError, StopError
 from edgewater.system.files.file_locks import HAS_LOCKS, try_lock
 from edgewater.tls.identity_files import replace_file
 
-__all__ = [
-    "UNMATCHABLE_HASH",
-    "generate_salt",
-    "hash_password",
-    "is_password_hash",
-    "lock_password_file",
-    "password_matches",
-    "read_password_file",
-    "write_password_file",
-]
-
 LOCK_TIMEOUT_S = 30.0
 _LOCK_POLL_INTERVAL_S = 0.02
 _SALT_BYTES = 12

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-__all__ = ["StartDeadline"]
-
 BUSY_SHARE = 0.1
 """A process that uses this share of a processor is working. One that waits and retries uses far less."""
 

@@ -15,8 +15,6 @@ import ssl
 from abc import ABC, abstractmethod
 from typing import Any, cast
 
-__all__ = ["TLS_HANDSHAKE", "TlsProtocol"]
-
 TLS_HANDSHAKE = 0x16
 """The first byte that a TLS client sends."""
 _DECRYPT_BYTES = 32 * 1024

@@ -16,8 +16,6 @@ from typing import Any
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-__all__ = ["WebServer"]
-
 ANONYMOUS_TIMEOUT_S = 30.0
 
 

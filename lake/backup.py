@@ -37,8 +37,6 @@ from lake.transaction_log.file_liveness import list_blobs
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import Blob, Decision
 
-__all__ = ["CopiedFiles", "EarlierCopy", "FileGoneError", "PinnedLake", "find_damage"]
-
 
 class FileGoneError(RetryError):
     """A file was deleted before it could be copied. Pin the lake again and start over."""

@@ -21,8 +21,6 @@ from lake.transaction_log.coordinator import AbortedError
 if TYPE_CHECKING:
     from lake.user_transactions.transaction import Transaction
 
-__all__ = ["Lake"]
-
 _CONFLICT_TIMEOUT_S = 30.0
 
 

@@ -13,8 +13,6 @@ from edgewater.system.time_zones import check_timezone
 from lake.commits import Commits
 from lake.snapshots.progress import ProgressStore
 
-__all__ = ["find_timezone", "record_timezone"]
-
 _ZONE_POSITION = "edgewater_project/timezone", 0
 
 

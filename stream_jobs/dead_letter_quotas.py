@@ -13,8 +13,6 @@ from collections import OrderedDict
 
 from edgewater.protocol.dead_letter_records import TokenBucket
 
-__all__ = ["ALARM_INTERVAL_S", "DEAD_LETTERS_PER_S", "DEAD_LETTER_BURST", "DeadLetterQuotas"]
-
 DEAD_LETTERS_PER_S = 1.0
 """The sustained rate of dead letters that one sender is allowed."""
 DEAD_LETTER_BURST = 100

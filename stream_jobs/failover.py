@@ -22,8 +22,6 @@ import msgspec
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["BROKEN_AFTER_S", "HEALED_AFTER_S", "LinkReport", "LinkWatchdog", "decode_report", "select_able_members"]
-
 _log = logging.getLogger("edgewater.failover")
 
 BROKEN_AFTER_S = 15.0

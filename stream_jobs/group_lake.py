@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from stream_jobs.kafka_client.health import ConsumerGroupState
 
-__all__ = ["GroupLake", "OtherLakeError", "check_group_lake", "find_refusals"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _LAKE_KEY = "edgewater_lake"

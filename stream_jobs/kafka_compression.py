@@ -21,8 +21,6 @@ from typing import Any
 from edgewater.errors import DecodeError
 from edgewater.install_advice import advise_install
 
-__all__ = ["CODECS", "MissingCodecError", "compress_records", "decompress_records"]
-
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 """Codec names, indexed by their number in a batch's attributes."""
 _NONE, _GZIP, _SNAPPY, _LZ4, _ZSTD = range(5)

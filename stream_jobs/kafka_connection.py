@@ -20,15 +20,6 @@ from edgewater.tls.certificate_names import LOG_SERVICE
 from edgewater.tls.server_check import create_anonymous_context
 from edgewater.tls.service_context import get_service_context
 
-__all__ = [
-    "ALL_SETTINGS",
-    "FRAME_BYTES",
-    "SECTION",
-    "KafkaConnection",
-    "format_unreported_warning",
-    "load_log_connection",
-]
-
 SECTION = "kafka_client"
 ALL_SETTINGS = "all"
 FRAME_BYTES = 10_000

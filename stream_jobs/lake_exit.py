@@ -10,8 +10,6 @@ from edgewater.errors import EdgewaterError
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["leave_lake"]
-
 _log = logging.getLogger("edgewater.worker")
 
 

@@ -21,8 +21,6 @@ from .failover import BROKEN_AFTER_S
 if TYPE_CHECKING:
     from lake.stores.storage import Storage
 
-__all__ = ["LAKE_LINK", "LakeProbe"]
-
 _log = logging.getLogger("edgewater.failover")
 
 LAKE_LINK = "the lake"

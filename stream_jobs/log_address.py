@@ -15,15 +15,6 @@ from edgewater.status.services import UpStatus
 
 from .kafka_connection import KafkaConnection, load_log_connection
 
-__all__ = [
-    "BOOTSTRAP_DEFAULT",
-    "add_credential_options",
-    "add_log_options",
-    "find_log_address",
-    "resolve_bootstrap_servers",
-    "resolve_log_connection",
-]
-
 BOOTSTRAP_DEFAULT = "127.0.0.1:9092"
 
 

@@ -10,8 +10,6 @@ from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.kafka_client import LogClient, LogProducer, LogRecord, Producer
 from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = ["LogConnectionSettings", "ServiceLogClient", "connect_client", "connect_producer"]
-
 
 class ServiceLogClient(Protocol):
     """The methods of `kafka_client.LogClient` that bridges and mappings use."""

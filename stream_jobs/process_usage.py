@@ -5,8 +5,6 @@ The functions import psutil themselves, because commands that need no extra, suc
 
 from __future__ import annotations
 
-__all__ = ["memory_bytes", "read_cpu_time_s"]
-
 
 def memory_bytes(pid: int) -> int | None:
     """Return the resident memory of a process, or None if it is unavailable."""

@@ -14,8 +14,6 @@ from typing import Any, NamedTuple, Self
 
 from edgewater.status.base import Alert, Loss
 
-__all__ = ["DataLoss", "ServiceAlertLog"]
-
 ALERTS_MAX = 20
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from edgewater import limits
 from edgewater.errors import SettingsError, quote_value
 
-__all__ = ["GROUPED", "decode_assignment", "encode_assignment", "format_shard_ranges", "parse_shards"]
-
 GROUPED = "group"
 """The value of `shards` that lets the bridges' consumer group assign the shards."""
 

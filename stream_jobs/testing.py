@@ -38,8 +38,6 @@ from .jobs.error_log import DetailedErrorLog, ErrorLog, StepError
 from .jobs.job import KNOWN_STREAMS, Job, StepFailure, run_steps
 from .jobs.step_inputs import check_step_streams
 
-__all__ = ["DeadLetter", "JobKit"]
-
 FIRST_TS_US = 1_767_225_600_000_000
 """The default timestamp of the first row: 2026-01-01 00:00 UTC."""
 _TIMESTAMP = pa.timestamp("us", tz="UTC")

@@ -30,8 +30,6 @@ from lake.query.confined.pool import IDLE_MAX_S
 from lake.snapshot import unwrap_snapshot
 from tests.support.processes import ROOT
 
-__all__ = ["run_aged_site"]
-
 _ALARM_INTERVAL_S = 6.18
 _ALARM_AIM_S = 5.0
 _SAMPLE_INTERVAL_S = 0.05

@@ -13,8 +13,6 @@ from tests.support.services.servers import EmbeddedMqtt
 
 from .publisher import Listener
 
-__all__ = ["create_broker", "start_mosquitto"]
-
 # Mosquitto never makes a publisher wait, so its queue must hold a whole burst. Telegraf acknowledges messages only when
 # it flushes, so a small window would slow it.
 _LIMITS = {

@@ -24,8 +24,6 @@ from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Kafka, Server
 from tests.support.wait import until
 
-__all__ = ["KINDS", "Chain", "available", "chain", "raise_file_limit"]
-
 KINDS = {"embedded": "embedded", "real": "Mosquitto + Kafka"}
 COMMIT_INTERVAL_S = 0.5
 

@@ -32,8 +32,6 @@ from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
 from tests.support.data.data_files import DATA_FILES
 
-__all__ = ["CommitHistory", "describe_logs", "measure_logs"]
-
 _STORED_TABLES = ("first", "second", "third")
 _REFRESH_INTERVAL_S = 60
 _COMMITS_BETWEEN_MAINTENANCE = 60

@@ -23,8 +23,6 @@ from .publisher import STALL_TIMEOUT_S, Listener
 from .site_project import THIS_CODE, UNSYNCED, Project
 from .stored_rows import count_readings
 
-__all__ = ["DefaultStack", "measure_sync_s"]
-
 _USER = "publisher"
 _POLL_S = 0.05
 

@@ -26,8 +26,6 @@ from edgewater.protocol.releases import Blob, decode_manifest, release_version, 
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY
 from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
 
-__all__ = ["SimulatedDevice", "run_devices"]
-
 _HANDSHAKES = 20
 _PLATFORM = detect_platform()
 _CONNECT = 0x10

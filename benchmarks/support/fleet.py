@@ -18,8 +18,6 @@ import pyarrow as pa
 import lake
 from lake.tables.aggregate import partials_from
 
-__all__ = ["INTERVAL_S", "OLD", "OLD_NAMES", "START_S", "Fleet", "make_fleet"]
-
 START_S = 1_790_000_040
 """When the fleet began to send: a whole minute."""
 INTERVAL_S = 10

@@ -14,8 +14,6 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["count_wakeups", "measure_memory_mb", "read_cpu_s", "read_dirtied_bytes"]
-
 _PRESENT_FILE_PAGE = 0b1010_0000
 """Bits 63 and 61 of an entry of /proc/PID/pagemap, which are in its last byte."""
 

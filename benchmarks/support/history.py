@@ -29,16 +29,6 @@ from lake.maintenance.file_replacement import MaintenancePolicy
 from lake.tables.aggregate import partials_from
 from lake.user_transactions.new_lake import open_worker_lake
 
-__all__ = [
-    "COMMIT_INTERVAL_S",
-    "DAY_S",
-    "History",
-    "Sensor",
-    "build_production_lines",
-    "compute_kwh",
-    "plan_files",
-]
-
 DAY_S = 86_400
 COMMIT_INTERVAL_S = 300
 """This is the default of `commit_delay_max_s`, after which a worker with little traffic commits."""

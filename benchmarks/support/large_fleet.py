@@ -41,8 +41,6 @@ from edgewater_server.controller.store import Store
 from tests.support.data.certificates import Authority
 from tests.support.fakes.controlled_fleet import NAME, build_release, upload
 
-__all__ = ["RolloutCost", "simulate_rollout"]
-
 LATENCY_S = 0.05
 _TICK_S = 0.25
 _POLL_S = 2.0

@@ -20,8 +20,6 @@ from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
 from lake.maintenance.scheduler import Maintenance
 
-__all__ = ["BETWEEN_STEPS", "Maintainer"]
-
 BETWEEN_STEPS = "between steps"
 """The leader publishes the other workers' merges in a thread, and polls for them."""
 

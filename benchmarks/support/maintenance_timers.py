@@ -26,8 +26,6 @@ from lake.maintenance.summary_writer import SummaryWriter
 from lake.maintenance.table_cache import TableCache
 from lake.maintenance.throttle import MaintenanceThrottle
 
-__all__ = ["FILE_LISTS", "HOURS", "KINDS", "MERGES", "OTHER", "SUMMARIES", "MaintenanceTimers"]
-
 MERGES = "merges"
 SUMMARIES = "summaries"
 HOURS = "hours"

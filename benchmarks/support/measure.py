@@ -13,21 +13,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = [
-    "Cost",
-    "Meter",
-    "TreeMeter",
-    "Usage",
-    "descendants",
-    "group_usage",
-    "median",
-    "percentile",
-    "print_table",
-    "row",
-    "run_measured",
-    "usage",
-]
-
 _TICKS = os.sysconf("SC_CLK_TCK")
 _REPORT_USAGE = """
 import os, sys

@@ -15,8 +15,6 @@ from pathlib import Path
 
 from tests.support.wait import until
 
-__all__ = ["MemoryGroup", "evict_cached_files", "limit_memory"]
-
 _ROOT = Path("/sys/fs/cgroup")
 
 

@@ -15,8 +15,6 @@ from benchmarks.support.measure import Usage, median
 from benchmarks.support.plant_site import ZONE, Measurements, PlantSite, check, run_command
 from benchmarks.support.site_project import Project
 
-__all__ = ["compute_use_kwh", "count_readings", "measure_queries", "measure_upkeep", "repeat_command"]
-
 _RUNS = 3
 _KWH_TOLERANCE = 0.05
 

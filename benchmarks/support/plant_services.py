@@ -26,8 +26,6 @@ from tests.support.processes import ROOT
 from tests.support.services.mqtt_wire import Message, WireClient
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["LIVE_S", "measure_backfill", "measure_dashboards", "measure_rule", "measure_services"]
-
 LIVE_S = int(INTERVAL_S)
 """In this time, each stored table is refreshed once."""
 

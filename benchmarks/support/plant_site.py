@@ -13,8 +13,6 @@ from benchmarks.support.history import DAY_S, History, build_production_lines
 from benchmarks.support.measure import Usage, run_measured
 from benchmarks.support.site_project import Project
 
-__all__ = ["LATE_DEVICE", "LATE_S", "ZONE", "Measurements", "PlantSite", "check", "run_command"]
-
 ZONE = "Europe/Berlin"
 LATE_DEVICE = "press-00"
 LATE_S = 7 * DAY_S

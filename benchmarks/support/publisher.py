@@ -15,8 +15,6 @@ from pathlib import Path
 
 from benchmarks.mqtt_broker import HOST, packet, text
 
-__all__ = ["EncodedBurst", "Listener", "Message", "publish"]
-
 STALL_TIMEOUT_S = 120.0
 _PAUSE_S = 0.002
 """Mosquitto writes each PUBACK by itself, and waking up for each would take CPU time from the measured programs."""

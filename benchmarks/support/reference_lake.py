@@ -25,8 +25,6 @@ import pyarrow as pa
 import lake
 from lake.tables.aggregate import partials_from
 
-__all__ = ["DEVICES", "NAMES", "READINGS_PER_DAY", "SERIES", "ReferenceLake"]
-
 DEVICES = tuple(f"d{number:02}" for number in range(50))
 NAMES = ("battery", "humidity", "power", "pressure", "temperature")
 _MINUTES_PER_DAY = 1440

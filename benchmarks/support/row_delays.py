@@ -15,8 +15,6 @@ import lake
 
 from .stored_rows import count_readings
 
-__all__ = ["RowCount", "compute_delays_s", "watch_row_count"]
-
 POLL_S = 0.02
 
 

@@ -16,8 +16,6 @@ import pyarrow as pa
 from .simulated_devices import text
 from .stored_rows import build_rows
 
-__all__ = ["SENSORS", "Sensor"]
-
 START_S = 1_790_000_000
 
 

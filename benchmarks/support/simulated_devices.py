@@ -35,8 +35,6 @@ from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
 from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
 
-__all__ = ["NAMES", "ROWS", "Connection", "Device", "device_name", "main", "packet", "text", "value_of"]
-
 ROWS = 10
 STALL_S = 5.0
 HANDSHAKES = 200

@@ -20,8 +20,6 @@ import numpy as np
 from benchmarks.support.history import DAY_S, History, Sensor, Times, compute_kwh
 from benchmarks.support.site_load import SENSORS, find_dashboard, request
 
-__all__ = ["YEAR_DASHBOARD", "Visitor"]
-
 _METERS = 12
 _PANELS = {
     "temperatures": {"kind": "chart", "readings": ["temperature"]},

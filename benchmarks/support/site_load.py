@@ -15,8 +15,6 @@ from typing import Any
 from tests.support.services.mqtt_wire import Message, WireClient
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["PAGE_POLL_S", "Browser", "Sensors", "find_dashboard", "repeat_in_background", "request"]
-
 SENSORS = 100
 MESSAGES_PER_S = 10
 PAGE_POLL_S = 2.0

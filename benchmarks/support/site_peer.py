@@ -18,8 +18,6 @@ from tests.support.ports import free_port, listens
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until
 
-__all__ = ["PeerSite"]
-
 # Debian's build has its own setting against reports of usage.
 _SETTINGS = """
 reporting-disabled = true

@@ -20,8 +20,6 @@ from edgewater.status.status_file import read_status
 from edgewater_server.status.reader import read_status_files
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["THIS_CODE", "UNSYNCED", "EdgewaterSite", "Project", "write_site_files"]
-
 THIS_CODE = "this code"
 UNSYNCED = "without syncs"
 _SETTINGS = """

@@ -20,8 +20,6 @@ from lake.commits import open_commits
 from lake.tables.aggregate import partials_from
 from lake.user_transactions.minute_switch import MinuteSwitch
 
-__all__ = ["NAMES", "Integers", "SlowFleet"]
-
 NAMES = ("battery", "co2", "current", "flow", "humidity", "level", "power", "pressure", "temperature", "voltage")
 _START_MS = 1_767_225_600_000
 _MINUTE_MS = 60_000

@@ -10,8 +10,6 @@ import pyarrow as pa
 
 import lake
 
-__all__ = ["build_rows", "count_landed", "count_readings", "has_same_rows", "read_lake_rows"]
-
 Column = pa.Array | pa.ChunkedArray
 _SCHEMA = pa.schema(
     {"device": pa.string(), "time_us": pa.int64(), "name": pa.string(), "number": pa.float64(), "text": pa.string()}

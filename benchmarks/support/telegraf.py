@@ -19,8 +19,6 @@ from tests.support.wait import until
 from .sensors import Sensor
 from .stored_rows import build_rows
 
-__all__ = ["LINE_PROTOCOL", "TELEGRAF", "TelegrafConsumer", "configure_json", "start_telegraf"]
-
 TELEGRAF = "Telegraf"
 TIMEOUT_S = 120
 _ENVIRONMENT = {"GOGC": "400"}

@@ -12,8 +12,6 @@ from tests.support.wait import until
 
 from .telegraf import start_telegraf
 
-__all__ = ["TelegrafListener"]
-
 TIMEOUT_S = 120
 CONFIG = """
 [agent]

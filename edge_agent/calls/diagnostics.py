@@ -28,8 +28,6 @@ from edgewater.cli.dispatch import version_text
 from edgewater.errors import redact_url
 from edgewater.protocol.call_messages import TRACEBACKS_QUERY, Call, Reply, json_reply
 
-__all__ = ["DiagnosticsHandler", "redact_secrets"]
-
 LINES_MAX = 300
 OUTPUT_LINES_MAX = 200
 CHARACTERS_MAX = 500

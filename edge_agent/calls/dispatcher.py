@@ -21,8 +21,6 @@ from edgewater.limits import MIB
 from edgewater.protocol import call_messages
 from edgewater.protocol.call_messages import Call, Offer, Probe, Reply
 
-__all__ = ["CallDispatcher", "CallTarget"]
-
 WAITING_MAX = 128
 WAITING_BYTES_MAX = 8 * MIB
 _UNREAD_MAX = 2048

@@ -20,8 +20,6 @@ from edgewater.protocol.call_messages import Call
 from .diagnostics import DiagnosticsHandler
 from .dispatcher import CallDispatcher, CallTarget
 
-__all__ = ["CallHandler"]
-
 
 class CallHandler:
     """Routes incoming messages to the dispatcher or to `on_topic` functions. If calls are disabled, only the latter."""

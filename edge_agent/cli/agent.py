@@ -21,8 +21,6 @@ from .maintenance import add_maintenance_commands
 from .replay import add_replay_command
 from .spool import add_spool_command
 
-__all__ = ["add_commands"]
-
 
 def add_commands(parser: argparse.ArgumentParser) -> None:
     """Add `run`, `replay`, `spool`, `enroll`, `renew` and the installation subcommands."""

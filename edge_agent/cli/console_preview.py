@@ -48,8 +48,6 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.fixed_phrases import is_zone_note
 from edgewater.settings.project import read_project_timezone
 
-__all__ = ["build_preview"]
-
 COLUMNS_SHOWN = 200
 CHARACTERS_SHOWN = 200
 SAMPLE_ROWS_MAX = 200

@@ -9,8 +9,6 @@ from pathlib import Path
 from edgewater.system.clock import format_utc_minute
 from edgewater.tls.certificate import CertificateInfo
 
-__all__ = ["add_identity_commands"]
-
 
 def add_identity_commands(subcommands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     enroll = subcommands.add_parser(

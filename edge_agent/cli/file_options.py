@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from edgewater.file_formats import FileOptions
 
-__all__ = ["FILE_OPTIONS", "REPEATABLE_OPTIONS", "add_file_options", "parse_file_options"]
-
 FILE_OPTIONS = {
     "time": ("COLUMN", "the timestamp column; repeat it for separate columns, from the largest part on"),
     "date-order": ("ORDER", "field order in dates such as 03/04/2024: dmy, mdy or ymd"),

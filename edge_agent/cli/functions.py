@@ -24,8 +24,6 @@ from edgewater.text.tables import align_columns
 if TYPE_CHECKING:
     from edge_agent.functions.ipc_messages import Loaded
 
-__all__ = ["add_commands", "load_declarations"]
-
 CHECK_TIMEOUT_S = 30.0
 
 

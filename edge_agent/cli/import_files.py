@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from edge_agent.file_import.imports.import_store import ImportRecord
     from edgewater.file_formats import FileOptions, Plan, Question, RowSource
 
-__all__ = ["add_import_command", "format_retention_warnings"]
-
 _EXIT_INTERRUPTED = 130
 _PREVIEW_ROWS = 5
 _NAME_LINES_MAX = 4

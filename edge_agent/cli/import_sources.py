@@ -13,8 +13,6 @@ from edgewater.errors import SettingsError
 if TYPE_CHECKING:
     from edgewater.file_formats import FileOptions, FileSource
 
-__all__ = ["check_source_options", "open_file_source"]
-
 
 def check_source_options(arguments: argparse.Namespace) -> None:
     """Raise SettingsError if the options do not fit --mapping or --sql, or lack them."""

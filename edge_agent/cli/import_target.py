@@ -23,8 +23,6 @@ from edgewater.system.clock import SystemClock
 if TYPE_CHECKING:
     from edge_agent.file_import.imports.import_run import Importer
 
-__all__ = ["DIRECTORY_DEFAULT", "ImportTarget", "find_import_target", "open_importer"]
-
 DIRECTORY_DEFAULT = Path("edgewater-data")
 
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from edge_agent.file_import.imports.import_run import Importer, UndoCounts
     from edge_agent.file_import.imports.import_store import ImportEntry
 
-__all__ = ["add_commands"]
-
 _COLUMNS = ("id", "at", "state", "device", "rows", "readings", "skipped", "replaced", "file")
 
 

@@ -6,8 +6,6 @@ import argparse
 import sys
 from pathlib import Path
 
-__all__ = ["UMASK", "add_python_option", "add_scope_options", "add_subcommand", "choose_python"]
-
 UMASK = 0o022
 """The program files must be readable by users other than root. Secrets get stricter permissions of their own."""
 

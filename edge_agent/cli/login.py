@@ -10,8 +10,6 @@ from edgewater.errors import StopError
 from edgewater.system.clock import format_utc_minute
 from edgewater.text.escaping import escape_text
 
-__all__ = ["add_login_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater login 192.168.1.5:8444#AbC   as `edgewater enroll user:NAME` prints it on the server

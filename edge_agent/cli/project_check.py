@@ -25,8 +25,6 @@ from edgewater.text.durations import collect_duration_warnings
 
 from .functions import load_declarations
 
-__all__ = ["CheckedAgent", "check_agent"]
-
 
 class CheckedAgent(msgspec.Struct):
     """The functions that would run, and the errors."""

@@ -27,8 +27,6 @@ from edgewater.text.plurals import count_of
 if TYPE_CHECKING:
     from edge_agent.file_import.replay.replay_run import Replay, ReplayOptions
 
-__all__ = ["add_replay_command"]
-
 _FORMATS = ("csv", "jsonl", "parquet")
 _FILE_OPTIONS = (
     "date-order",

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from edgewater.file_formats import FileSource, RowSource
     from edgewater.protocol.imported_rows import ImportedRows
 
-__all__ = ["find_cluster_retention", "open_imported_rows", "open_line_protocol", "open_mapped_file", "open_query"]
-
 _log = logging.getLogger("edgewater.import")
 
 _LAKE_LIBRARIES = ("pyarrow", "duckdb", "deltalake")

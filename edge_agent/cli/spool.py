@@ -16,8 +16,6 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-__all__ = ["add_spool_command"]
-
 _SEARCH_DEPTH = 3
 _UP_DIRECTORY = Path("edgewater-data")
 """The default data folder of `edgewater up`, which also contains its agent's spool."""

@@ -15,8 +15,6 @@ from edgewater.errors import EdgewaterError
 from edgewater.system.wall_clock.sync_check import EARLIEST_US, LAG_MIN_US
 from edgewater.tls.enrollment_messages import TimeAnswer
 
-__all__ = ["CaTime"]
-
 INTERVAL_S = 6 * 3600.0
 """An ordinary crystal drifts by up to a second in this time."""
 UNSURE_INTERVAL_S = 60.0

@@ -5,8 +5,6 @@ from __future__ import annotations
 from edgewater import limits
 from edgewater.protocol.names import epoch_created_s
 
-__all__ = ["is_misdated"]
-
 
 def is_misdated(epoch: int, began_s: float) -> bool:
     """Return True if an epoch that was created after `began_s` has a number with a much earlier time."""

@@ -20,8 +20,6 @@ from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import Column
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 
-__all__ = ["ClockRange", "correct_rows", "flag_rows", "format_clock_flag", "list_flagged_children"]
-
 
 @dataclass(frozen=True, slots=True)
 class ClockRange:

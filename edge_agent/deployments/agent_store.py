@@ -30,8 +30,6 @@ from .downloads import Downloader
 from .state import STATE_FORMAT
 from .store import FREE_BYTES_MIN, ReleaseStore
 
-__all__ = ["AgentStore", "check_agent"]
-
 ENVIRONMENT_BYTES = 32 * MIB
 CHECK_TIMEOUT_S = 120.0
 _DOWNLOAD = "download"

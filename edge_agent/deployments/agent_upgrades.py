@@ -40,8 +40,6 @@ from .installer import RETRY_MAX_S, RETRY_MIN_S
 from .reconciler import clip_text
 from .worker import Worker
 
-__all__ = ["ROUNDS_MAX", "AgentUpgrader", "Launch", "create_upgrader"]
-
 ROUNDS_MAX = 3
 GRACE_S = 30.0
 """After its window, an agent has this long to pass."""

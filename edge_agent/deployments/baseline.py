@@ -13,8 +13,6 @@ from edge_agent.functions.rows.value_types import add_type_counts
 from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import Counters
 
-__all__ = ["Baseline", "CallCounts", "Period", "count_calls"]
-
 _HALF_S = 1800.0
 _HALF_CALLS_MIN = 30
 _SLOW_HALF_S = 30 * 3600.0

@@ -16,8 +16,6 @@ import msgspec
 
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = ["compile_modules", "delete_unknown_bytecode", "find_damaged_bytecode", "record_checksums"]
-
 CHECKSUMS_FILE = "__pycache__/edgewater-checksums.json"
 COMPILE_TIMEOUT_S = 1800.0
 

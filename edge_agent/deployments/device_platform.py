@@ -10,8 +10,6 @@ from pathlib import Path
 
 from edgewater.protocol.releases import Platform
 
-__all__ = ["detect_platform"]
-
 _MACHINES_32_BIT = {"aarch64": "armv7l", "armv8l": "armv7l", "x86_64": "i686"}
 """A 32-bit system may run on a 64-bit kernel, which is what `uname` describes."""
 

@@ -26,8 +26,6 @@ from edgewater.protocol.releases import Blob
 from edgewater.system.clock import Clock
 from edgewater.system.files.durable_folders import sync_folder
 
-__all__ = ["PARTIAL_SUFFIX", "ChunkPacer", "DownloadInterruptedError", "Downloader", "has_content"]
-
 LENGTH_MIN = 4 * KIB
 SYNC_BYTES = 256 * KIB
 TIMEOUT_FIRST_S = 10.0

@@ -24,8 +24,6 @@ from .downloads import Downloader, DownloadInterruptedError
 from .store import Condition, InstalledRelease, ReleaseStore
 from .worker import Worker
 
-__all__ = ["InstallProgress", "ReleaseInstaller"]
-
 RETRY_MIN_S = 5.0
 RETRY_MAX_S = 300.0
 FAILURE_CHECKS_PER_DAY = 5

@@ -14,8 +14,6 @@ from edge_agent.uplink.mqtt_connection import UplinkConnection
 from edge_agent.uplink.sender import Sender
 from edgewater.protocol.deployments import ChunkRequest, Report, desired_topic, encode, reported_topic
 
-__all__ = ["ControllerLink"]
-
 DROPS_MAX = 4
 STABLE_AFTER_S = 10.0
 PAUSE_S = 600.0

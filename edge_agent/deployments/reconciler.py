@@ -34,8 +34,6 @@ from .state import Deployment, Revision
 from .state_files import load_state, write_state
 from .worker import Worker
 
-__all__ = ["Assignment", "Reconciler", "Supervisor", "clip_text"]
-
 SAVE_RETRY_S = 10.0
 _RETRY_BACKOFF = Backoff(10.0, 600.0)
 

@@ -53,8 +53,6 @@ from .worker import Worker
 if TYPE_CHECKING:
     from .agent_upgrades import AgentUpgrader
 
-__all__ = ["DeploymentService"]
-
 STORE_FOLDER = "deployments"
 """The folder of the state and the releases, inside the spool's folder."""
 NONCE_LIFE_S = 600.0

@@ -28,8 +28,6 @@ from edgewater.protocol.deployments import (
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED
 
-__all__ = ["decrypt_secrets", "verify_state"]
-
 TIMEOUT_S = 60.0
 
 

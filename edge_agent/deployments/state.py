@@ -12,8 +12,6 @@ from edgewater.protocol.releases import Blob, DeploymentName
 from .baseline import Baseline
 from .trial import Trial
 
-__all__ = ["STATE_FORMAT", "Deployment", "DeviceState", "Revision"]
-
 STATE_FORMAT = 1
 
 

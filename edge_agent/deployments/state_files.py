@@ -24,8 +24,6 @@ from edgewater.system.files.durable_folders import make_folder, sync_folder
 
 from .state import STATE_FORMAT, DeviceState
 
-__all__ = ["COPY_FILE", "STATE_FILE", "LoadedState", "load_state", "write_state"]
-
 STATE_FILE = "state.json"
 COPY_FILE = "state.json.new"
 """Releases up to 0.8 give their temporary file this name, so they too delete the copy when the state changes."""

@@ -44,8 +44,6 @@ from edgewater.text.units import format_size
 from . import bytecode
 from .downloads import PARTIAL_SUFFIX, Downloader, has_content
 
-__all__ = ["Condition", "InstalledRelease", "ReleaseStore"]
-
 FREE_BYTES_MIN = 32 * MIB
 QUICK_CHECK_BYTES = 2 * MIB
 CHANGED_SUFFIX = ".changed"

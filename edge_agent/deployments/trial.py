@@ -22,8 +22,6 @@ from edgewater.text.units import format_duration
 from .baseline import Baseline, CallCounts, Period, count_calls
 from .trial_rules import CALLS_MIN, EXTENSION_MAX, FunctionWindow
 
-__all__ = ["STRIKES_MAX", "WINDOWS_MAX", "Trial"]
-
 STRIKES_MAX = 3
 WINDOWS_MAX = 8
 

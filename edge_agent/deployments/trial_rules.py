@@ -19,8 +19,6 @@ from edgewater.text.units import format_duration
 
 from .baseline import CallCounts
 
-__all__ = ["CALLS_MIN", "EXTENSION_MAX", "FunctionWindow", "binomial_tail"]
-
 CALLS_MIN = 3
 EXTENSION_MAX = 10
 """A window is extended by at most this factor to find out whether rows or messages have stopped."""

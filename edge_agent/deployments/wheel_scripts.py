@@ -7,8 +7,6 @@ from collections.abc import Iterator
 
 from edge_agent.functions.runner.release_packages import PREFIX_FOLDER, PYTHON_VARIABLE
 
-__all__ = ["LAUNCHER", "LAUNCHER_NAME", "SCHEME_FOLDERS", "fix_record", "fix_shebang", "generate_scripts"]
-
 SCHEME_FOLDERS = {"purelib": "", "platlib": "", "scripts": f"{PREFIX_FOLDER}/bin/", "data": f"{PREFIX_FOLDER}/"}
 """Where the folders in a wheel's `.data` folder go."""
 LAUNCHER_NAME = "function-python"

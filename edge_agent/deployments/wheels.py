@@ -28,8 +28,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 
 from .wheel_scripts import LAUNCHER, LAUNCHER_NAME, SCHEME_FOLDERS, fix_record, fix_shebang, generate_scripts
 
-__all__ = ["measure_wheels", "repair_wheels", "unpack_wheels"]
-
 _BLOCK_BYTES = 4096
 _READ_BYTES = 65536
 _EXECUTABLE = 0o111 << 16

@@ -12,8 +12,6 @@ from typing import TypeVar
 
 from edgewater.errors import EdgewaterError, RetryError
 
-__all__ = ["Worker"]
-
 _T = TypeVar("_T")
 
 log = logging.getLogger("edgewater.deployments")

@@ -17,8 +17,6 @@ from edgewater.tls.join_token import JoinToken
 
 from .client import join
 
-__all__ = ["parse_join_line", "resolve_join_setting"]
-
 _IDENTITY_FOLDER = "identity"
 """The default folder for the certificate, inside the spool's folder."""
 

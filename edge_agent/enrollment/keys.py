@@ -16,8 +16,6 @@ from edgewater.install_advice import advise_install
 
 from . import openssl
 
-__all__ = ["make_key", "make_request"]
-
 
 def make_key() -> str:
     """Return a new EC P-256 private key in PEM format."""

@@ -14,8 +14,6 @@ from edgewater.tls.login_token import LoginToken
 from .client import enroll, renew
 from .renewal import INTERVAL_S
 
-__all__ = ["redeem_login_token", "renew_login"]
-
 log = logging.getLogger("edgewater.identity")
 
 

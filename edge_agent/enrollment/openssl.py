@@ -15,8 +15,6 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 
-__all__ = ["make_key", "make_request", "sign"]
-
 TIMEOUT_S = 60.0
 
 

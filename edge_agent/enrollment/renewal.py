@@ -36,8 +36,6 @@ from edgewater.tls.identity_files import RENEWAL
 
 from .client import RENEW_AT, can_renew_after_expiry, describe_expired_certificate, renew
 
-__all__ = ["CertificateRenewer", "create_renewer"]
-
 INTERVAL_S = 24 * 3600.0
 REQUESTED_INTERVAL_S = 600.0
 ALERT_AT = 5 / 6

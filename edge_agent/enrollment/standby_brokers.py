@@ -26,8 +26,6 @@ from edgewater.tls.identity_files import (
     replace_file,
 )
 
-__all__ = ["StandbyBrokers", "store_joined_broker", "store_standby_brokers"]
-
 log = logging.getLogger("edgewater.agent")
 
 

@@ -15,15 +15,6 @@ from edgewater.file_formats import DeviceReadings, RejectedRow
 from edgewater.protocol import columns, wire
 from edgewater.protocol.streams import DEAD_LETTER_CHARACTERS_MAX, DEAD_LETTERS, DEVICE, READINGS, READINGS_TEXT
 
-__all__ = [
-    "assign_to_child",
-    "build_dead_letter_batches",
-    "build_readings_batch",
-    "limit_names",
-    "split_readings",
-    "to_storable_text",
-]
-
 BATCH_READINGS = 16_384
 TEXT_CHARACTERS_MAX = 96 * limits.KIB
 DEAD_LETTER_BATCH_CHARACTERS_MAX = 64 * limits.KIB

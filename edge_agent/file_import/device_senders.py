@@ -34,8 +34,6 @@ from edgewater.system.clock import Clock
 from edgewater.system.crash_points import crash_point
 from edgewater.text.plurals import count_of
 
-__all__ = ["DeviceSender", "DeviceSenderPool"]
-
 _POLL_S = 0.02
 _CONNECT_GRACE_S = 1.5
 """Connecting takes a moment, so problems are shown only after this long without progress."""

@@ -16,8 +16,6 @@ from edgewater.errors import StopError
 from .device_senders import DeviceSender, DeviceSenderPool
 from .progress_bar import ProgressBar
 
-__all__ = ["OPEN_SENDERS_MAX", "Backlog", "Dispatcher"]
-
 OPEN_SENDERS_MAX = 64
 
 

@@ -17,8 +17,6 @@ from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-__all__ = ["ProgressBar"]
-
 BAR_INTERVAL_S = 0.1
 LINE_INTERVAL_S = 3.0
 UNREADABLE_ROWS_PRINTED = 20

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 
 from .api import FunctionDeclaration
 
-__all__ = ["describe_cycle"]
-
 
 def describe_cycle(functions: Mapping[str, FunctionDeclaration]) -> str:
     """Return an error message if the functions' streams form a cycle, or else an empty string."""

@@ -19,8 +19,6 @@ from typing import Any
 
 from edgewater.errors import quote_value
 
-__all__ = ["STATE_FOLDER", "FileConfig", "FunctionConfig", "MissingConfigError", "config", "state_dir"]
-
 STATE_FOLDER = "function-state"
 """The folder beside the spool that has a folder for each function file."""
 

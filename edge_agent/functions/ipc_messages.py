@@ -31,35 +31,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .api import FunctionDeclaration
 
-__all__ = [
-    "AgentChannel",
-    "BatchAck",
-    "CallLocation",
-    "CallOnce",
-    "CallTimeout",
-    "CounterReport",
-    "ErrorTraceback",
-    "FrameReader",
-    "FromAgent",
-    "FromFunction",
-    "FunctionBatch",
-    "FunctionFailure",
-    "ImmediateStreams",
-    "InputAck",
-    "Listen",
-    "Load",
-    "Loaded",
-    "RowsCopy",
-    "Stop",
-    "Stopped",
-    "StreamInput",
-    "TopicInput",
-    "ValueWarning",
-    "decode_from_function",
-    "encode",
-    "receive_with_descriptor",
-]
-
 _LENGTH = struct.Struct("<I")
 _RECEIVE_BYTES = 256 * 1024
 _DESCRIPTOR = struct.Struct("i")

@@ -13,8 +13,6 @@ import os
 import stat
 import threading
 
-__all__ = ["describe_load_effects"]
-
 _DESCRIPTOR_FOLDER = "/dev/fd"
 _STANDARD_DESCRIPTORS = (0, 1, 2)
 _SHAREABLE_DEVICES = ("/dev/null", "/dev/zero", "/dev/random", "/dev/urandom")

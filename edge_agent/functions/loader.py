@@ -38,16 +38,6 @@ from .api import FunctionDeclaration, get_declaration
 from .cycle_check import describe_cycle
 from .function_config import FileConfig, config
 
-__all__ = [
-    "FILE_BYTES_MAX",
-    "DeclaredFunction",
-    "FunctionModule",
-    "check_syntax",
-    "load_builtin",
-    "load_file",
-    "load_module",
-]
-
 FILE_BYTES_MAX = 4 * 1024 * 1024
 _APP_NAMES = ("app", "application")
 _FLASK_CLI_VARIABLE = "FLASK_RUN_FROM_CLI"

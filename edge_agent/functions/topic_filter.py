@@ -10,8 +10,6 @@ from edge_agent.functions.rows.plain_text import to_plain_text
 from edgewater.errors import LimitError, RejectError, quote_value
 from edgewater.protocol.topic_filters import filter_matches
 
-__all__ = ["check_filter", "check_topic", "matches"]
-
 FILTER_BYTES_MAX = 1024
 _RESERVED_ROOT = "edgewater"
 

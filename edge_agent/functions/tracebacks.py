@@ -16,8 +16,6 @@ from edgewater.errors import EdgewaterError
 
 from .ipc_messages import TEXT_CHARACTERS_MAX, ErrorTraceback
 
-__all__ = ["TRACEBACKS_MAX", "TracebackFilter", "drop_middle_lines"]
-
 TRACEBACKS_MAX = 16
 _LINES_MAX = 100
 _CAUSES_MAX = 5

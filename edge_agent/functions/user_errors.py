@@ -8,8 +8,6 @@ from edgewater.errors import EdgewaterError
 
 from .ipc_messages import TEXT_CHARACTERS_MAX
 
-__all__ = ["CLEANUP_S", "TimeoutExit", "format_user_error", "locate_error", "locate_function"]
-
 CLEANUP_S = 2.0
 """The time that a call has for its `finally` blocks after its timeout."""
 

@@ -8,8 +8,6 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.protocol.fixed_phrases import is_name_taken
 
-__all__ = ["choose_board_name"]
-
 SERIAL_NUMBER = Path("/proc/device-tree/serial-number")
 _FACTORY_HOSTNAME = "raspberrypi"
 

@@ -26,8 +26,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from . import open_bundle
 from .program_files import DISTRIBUTIONS, THIS_PYTHON, ProgramFiles, write_wheel
 
-__all__ = ["PLATFORMS", "build_bundle"]
-
 PLATFORMS = {
     "aarch64": ("aarch64", ("manylinux2014_aarch64", "manylinux_2_28_aarch64", "linux_aarch64")),
     "armv7": ("armv7l", ("linux_armv7l", "manylinux2014_armv7l", "manylinux_2_31_armv7l")),

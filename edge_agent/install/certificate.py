@@ -40,14 +40,6 @@ from .doctor_probes import certificate_days_left
 from .paths import InstallLayout
 from .steps import FileOwner, create_owned_folder, write_file
 
-__all__ = [
-    "copy_identity",
-    "install_requested_certificate",
-    "read_certificate_name",
-    "request_with_join_token",
-    "request_with_token",
-]
-
 _IDENTITY_FILES = (REVOKED, AUTHORITIES, RENEWAL, KEY, CERTIFICATE)
 """The certificate is last, because it marks a staged identity as complete."""
 _OPTIONAL_FILES = (PROXY, JOINED, STANDBY_BROKERS)

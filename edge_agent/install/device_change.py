@@ -23,8 +23,6 @@ from .options import InstallOptions
 from .paths import InstallLayout
 from .uninstall import count_unsent, delete_spool, find_spool_folder, is_spool_in_use, restart_agent, stop_agent
 
-__all__ = ["DeviceChange", "find_device_change"]
-
 
 @dataclass(frozen=True, slots=True)
 class DeviceChange:

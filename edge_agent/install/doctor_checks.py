@@ -14,8 +14,6 @@ from edgewater.text.plurals import count_of
 
 from .doctor_functions import FunctionEvidence, check_functions
 
-__all__ = ["BrokerEvidence", "DeploymentEvidence", "DeviceEvidence", "evaluate_device"]
-
 CLOCK_SKEW_WARN_S = 5.0
 """With more skew than this, rows have visibly wrong timestamps."""
 CLOCK_SKEW_FAIL_S = 3600.0

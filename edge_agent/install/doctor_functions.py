@@ -16,8 +16,6 @@ from edgewater.status.agent import FunctionEntry
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
 
-__all__ = ["FunctionEvidence", "check_functions", "probe_functions"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FunctionEvidence:

@@ -62,8 +62,6 @@ from .once import check_timer
 from .paths import USER, InstallLayout
 from .steps import is_systemd_running, look_up_user
 
-__all__ = ["certificate_days_left", "collect_device_evidence"]
-
 STEP_TIMEOUT_S = 5.0
 STATUS_MAX_AGE_S = 10.0
 _ADDRESSES_MAX = 4

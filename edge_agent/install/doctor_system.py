@@ -12,8 +12,6 @@ from . import launch
 from .paths import InstallLayout
 from .systemd_unit import MEMORY_BYTES_MIN
 
-__all__ = ["check_memory", "check_python"]
-
 _ENABLE_CONTROLLER = (
     "sudoedit /boot/firmware/cmdline.txt   # on a Raspberry Pi: add cgroup_enable=memory to its one line, and reboot"
 )

@@ -10,8 +10,6 @@ from edgewater.system.clock import Clock
 
 from .launch import read_statuses
 
-__all__ = ["WAIT_S", "list_agent_pids", "wait_for_first_contact"]
-
 WAIT_S = 60.0
 _POLL_S = 0.25
 

@@ -36,8 +36,6 @@ from .function_packages import install_packages
 from .launch import FOLDER_SUFFIX, REPLACED_PREFIX
 from .steps import FileOwner
 
-__all__ = ["FunctionFile", "activate_functions", "check_functions_load", "read_function_files", "stage_functions"]
-
 LOAD_TIMEOUT_S = 120.0
 _STAGING = ".new"
 _OWN_TABLE = re.compile(rb"^#\s*\[tool\.edgewater\b", re.MULTILINE)

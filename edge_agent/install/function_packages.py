@@ -18,8 +18,6 @@ from edgewater.scripts.header import ScriptHeader
 from .program_files import DISTRIBUTIONS, THIS_PYTHON, running_program, write_wheel
 from .steps import run_system_command
 
-__all__ = ["install_packages"]
-
 PIP_TIMEOUT_S = 1800.0
 _NAME = re.compile(r"[A-Za-z0-9._-]*")
 _PYTHON_MIN = re.compile(r">=\s*(\d+)\.(\d+)")

@@ -12,8 +12,6 @@ from edge_agent.working_folder import WORK_VARIABLE
 from .paths import USER, InstallLayout, system_layout, user_layout
 from .steps import look_up_groups, look_up_user
 
-__all__ = ["ADDRESS_FAMILIES", "NAMED_GRANTS", "explain_hardware_error", "find_hardware_groups", "find_named_groups"]
-
 ADDRESS_FAMILIES = ("AF_CAN", "AF_BLUETOOTH")
 _GROUPS = ("gpio", "i2c", "spi", "dialout", "plugdev", "video", "render", "bluetooth")
 """On Debian and Raspberry Pi OS, serial ports belong to dialout, USB adapters to plugdev and cameras to video."""

@@ -51,40 +51,6 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-__all__ = [
-    "ACCEPT_DEPLOYMENTS",
-    "ACCEPT_UPGRADES",
-    "FOLDER_SUFFIX",
-    "LAUNCH_VARIABLE",
-    "ONCE",
-    "REINSTALL_ADVICE",
-    "REPLACED_PREFIX",
-    "REQUEST",
-    "TRIAL",
-    "TRIES_MAX",
-    "VERDICT",
-    "agent_command",
-    "choose_agent",
-    "choose_version",
-    "conclude_trial",
-    "describe_python_change",
-    "find_agents_folder",
-    "find_problem",
-    "find_python",
-    "main",
-    "prepare",
-    "read_json",
-    "read_record",
-    "read_statuses",
-    "read_trial",
-    "read_verdict",
-    "record_clean_stop",
-    "request_fallback",
-    "summarize_functions",
-    "switch_version",
-    "write_json",
-]
-
 TRIES_MAX = 3
 TRIAL = "trial.json"
 VERDICT = "verdict.json"

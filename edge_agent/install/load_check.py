@@ -17,8 +17,6 @@ from edge_agent.functions.user_errors import format_user_error, locate_error
 from edge_agent.settings import parse_function_config
 from edge_agent.working_folder import WORK_VARIABLE, enter_working_folder
 
-__all__: list[str] = []
-
 
 def _main(path: str, *folders: str) -> int:
     result = os.dup(1)

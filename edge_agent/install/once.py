@@ -19,8 +19,6 @@ from .first_contact import list_agent_pids
 from .paths import InstallLayout
 from .service import read_unit_property, run_systemctl
 
-__all__ = ["check_timer", "try_version_once"]
-
 _POLL_S = 0.5
 _STARTUP_ALLOWANCE_S = 60.0
 

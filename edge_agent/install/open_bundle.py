@@ -20,8 +20,6 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-__all__ = ["MANIFEST_NAME", "BundleError", "machine_architecture", "main", "unpack_bundle", "unpack_wheel"]
-
 MANIFEST_NAME = "bundle.json"
 """The bundle's manifest lists its version, its machine and, for each Python version, the wheels and their SHA-256."""
 _MACHINES_32_BIT = {"aarch64": "armv7l", "armv8l": "armv7l", "x86_64": "i686"}

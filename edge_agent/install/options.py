@@ -19,8 +19,6 @@ from .hardware import NAMED_GRANTS
 from .paths import InstallLayout
 from .steps import look_up_groups
 
-__all__ = ["InstallOptions", "get_identity_setting", "read_installed_settings", "validate_install_options"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstallOptions:

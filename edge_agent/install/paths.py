@@ -28,16 +28,6 @@ from edgewater.errors import SettingsError, StopError
 from .launch import ACCEPT_DEPLOYMENTS, ACCEPT_UPGRADES, ONCE
 from .steps import is_systemd_running
 
-__all__ = [
-    "UNIT",
-    "USER",
-    "InstallLayout",
-    "find_installed_layout",
-    "has_only_user_installation",
-    "system_layout",
-    "user_layout",
-]
-
 USER = "edgewater"
 UNIT = "edgewater-agent.service"
 _SERVER_UNITS = ("edgewater.service", "edgewater@.service")

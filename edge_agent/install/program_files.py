@@ -30,18 +30,6 @@ from edgewater.errors import StopError
 from edgewater.server_packages import SERVER_PACKAGES
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 
-__all__ = [
-    "DISTRIBUTIONS",
-    "THIS_PYTHON",
-    "ProgramFiles",
-    "install_version",
-    "python_version",
-    "render_wrapper_script",
-    "running_program",
-    "unpacked_program",
-    "write_wheel",
-]
-
 DISTRIBUTIONS = ("edgewater", "msgspec", "paho-mqtt")
 """The distributions that a device needs."""
 THIS_PYTHON = "{}.{}".format(*sys.version_info)

@@ -12,8 +12,6 @@ from .paths import InstallLayout
 from .steps import InstallAction, run_system_command, systemd_version, write_file
 from .systemd_unit import render_timer, render_unit
 
-__all__ = ["read_unit_property", "remove_units", "restart_step", "run_systemctl", "write_units"]
-
 
 def run_systemctl(layout: InstallLayout, *arguments: str) -> str:
     """Run the layout's `systemctl` and return its output. Raise StopError if it fails."""

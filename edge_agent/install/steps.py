@@ -19,20 +19,6 @@ from edgewater.errors import StopError
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
 
-__all__ = [
-    "FileOwner",
-    "InstallAction",
-    "create_owned_folder",
-    "is_systemd_running",
-    "look_up_groups",
-    "look_up_home",
-    "look_up_user",
-    "run_steps",
-    "run_system_command",
-    "systemd_version",
-    "write_file",
-]
-
 TOOL_TIMEOUT_S = 120.0
 
 

@@ -17,8 +17,6 @@ from edgewater.system.processes.machine_memory import read_physical_memory
 from .hardware import ADDRESS_FAMILIES
 from .paths import USER, InstallLayout
 
-__all__ = ["MEMORY_BYTES_MIN", "RESTART_BACKOFF_VERSION", "render_timer", "render_unit"]
-
 MEMORY_BYTES_MIN = 256 * MIB
 _MEMORY_PERCENT = 75
 RESTART_BACKOFF_VERSION = 254

@@ -27,18 +27,6 @@ from .paths import USER, InstallLayout
 from .service import remove_units, run_systemctl
 from .steps import InstallAction, look_up_home, run_system_command
 
-__all__ = [
-    "confirm_discard",
-    "count_unsent",
-    "delete_deployments",
-    "delete_spool",
-    "find_spool_folder",
-    "is_spool_in_use",
-    "removal_steps",
-    "restart_agent",
-    "stop_agent",
-]
-
 
 def find_spool_folder(layout: InstallLayout) -> Path:
     """Return the spool folder from the settings, or the default one if the settings cannot be read."""

@@ -34,8 +34,6 @@ from .service import restart_step
 from .steps import is_systemd_running
 from .version_download import download_version
 
-__all__ = ["open_upgrade_source", "upgrade"]
-
 # Every version runs this code in older and newer versions, so these two modules must never move.
 _PRINT_SPOOL_FORMAT = "import edge_agent.agent; from edge_agent.spool_file import VERSION; print(VERSION)"
 _POLL_S = 0.5

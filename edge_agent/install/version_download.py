@@ -15,8 +15,6 @@ from edgewater.system.pip_settings import parse_pip_settings
 
 from .steps import run_system_command
 
-__all__ = ["download_version"]
-
 _PIP = ("/usr/bin/python3", "-I", "-m", "pip")
 _PUBLIC_HOST = re.compile(r"(.+\.)?(pypi\.org|pypi\.io|python\.org|piwheels\.org)\.?")
 _REMEDY = "use `--to BUNDLE` or `--to WHEEL`"

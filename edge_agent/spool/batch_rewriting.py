@@ -30,8 +30,6 @@ from .messages import MessageRow, MessageTable, PendingChanges
 from .metadata import write_properties
 from .sessions import SessionTable, SpoolSession
 
-__all__ = ["BatchRewriter", "BodyTransform", "DroppedValueHandler"]
-
 BodyTransform: TypeAlias = Callable[[wire.Header, bytes], bytes]
 """Receives a batch's header and uncompressed body, and returns a new body, or the same object to leave it unchanged."""
 DroppedValueHandler: TypeAlias = Callable[[str, str, int], None]

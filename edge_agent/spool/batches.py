@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 
 from edgewater import limits
 
-__all__ = ["NewBatch", "SpoolPosition"]
-
 
 @dataclass(frozen=True, slots=True)
 class NewBatch:

@@ -29,8 +29,6 @@ from edgewater.system.files.file_locks import try_lock
 
 from .errors import DiskFault, SpoolWriteError
 
-__all__ = ["CONFINED_COMMIT_BYTES", "RESERVE_BYTES", "RESERVE_NAME", "ReservingSpoolFile", "reserve_fits"]
-
 RESERVE_NAME = f"{FILE_NAME}.reserve"
 RESERVE_BYTES = 5 * MIB
 """Enough to checkpoint a WAL of the usual 4 MB."""

@@ -19,19 +19,6 @@ from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
 
-__all__ = [
-    "REPAIR_ADVICE",
-    "DiskFault",
-    "SpoolDamagedError",
-    "SpoolDiskError",
-    "SpoolLockedError",
-    "SpoolWriteError",
-    "classify_folder_error",
-    "classify_open_error",
-    "classify_transient_error",
-    "is_sign_of_damage",
-]
-
 REPAIR_ADVICE = "check the disk; `sqlite3 {path} .recover` salvages readable data; remove the file to start empty"
 _FULL_BYTES = 64 * 1024
 """With less free space, SQLite cannot create its shared-memory file, and reports an I/O error."""

@@ -12,8 +12,6 @@ from edgewater.errors import DecodeError
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, SkippedBatch
 
-__all__ = ["encode_gap_record", "merge_gap_lists"]
-
 _STREAMS_MAX = 256
 
 

@@ -28,16 +28,6 @@ from edgewater.protocol.names import epoch_created_s
 
 from .messages import OVERHEAD_BYTES
 
-__all__ = [
-    "PendingGap",
-    "SessionBacklog",
-    "SpoolBacklog",
-    "StreamBacklog",
-    "find_spool_folders",
-    "read_properties",
-    "read_spool",
-]
-
 SKIPS_MAX = 100
 _FOLDERS_MAX = 10_000
 _STREAMS = f"""

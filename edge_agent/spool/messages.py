@@ -25,16 +25,6 @@ from edgewater.protocol.wire import GapReason, Kind, SkippedBatch
 
 from .gaps import encode_gap_record, merge_gap_lists
 
-__all__ = [
-    "OVERHEAD_BYTES",
-    "MessageRow",
-    "MessageTable",
-    "PendingChanges",
-    "SpoolCounters",
-    "SpoolTotals",
-    "SpooledMessage",
-]
-
 OVERHEAD_BYTES = 96
 """The space that a message needs beyond its own bytes: its row, its index entry and its share of partly filled pages.
 """

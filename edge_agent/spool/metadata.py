@@ -10,8 +10,6 @@ from sqlite3 import Connection
 
 from edgewater.errors import RejectError
 
-__all__ = ["read_properties", "write_properties"]
-
 
 def write_properties(database: Connection, properties: Mapping[str, str | None]) -> None:
     """Write properties in the caller's transaction. A value of None deletes the property."""

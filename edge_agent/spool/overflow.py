@@ -27,8 +27,6 @@ from .messages import MessageTable, PendingChanges
 from .reserve import LARGE_BYTES
 from .sessions import PRIORITIES, SpoolSession
 
-__all__ = ["POLICIES", "OverflowPolicy"]
-
 POLICIES = ("reject", "drop-oldest", "drop-lowest-priority")
 _DROP_SLICE = 64
 

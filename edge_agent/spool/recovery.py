@@ -51,17 +51,6 @@ from .errors import (
 from .spool import Spool
 from .wal_recovery import inspect_wal
 
-__all__ = [
-    "DAMAGED_NAME",
-    "KEPT_S",
-    "LOSS_NAME",
-    "RECOVERED_NAME",
-    "REPORTED_S",
-    "expire_damaged_copy",
-    "open_with_recovery",
-    "withdraw_loss",
-]
-
 DAMAGED_NAME = f"{FILE_NAME}.damaged"
 LOSS_NAME = f"{FILE_NAME}.loss"
 RECOVERED_NAME = f"{FILE_NAME}.recovered"

@@ -18,8 +18,6 @@ from edgewater.limits import KIB
 from edgewater.protocol import wire
 from edgewater.protocol.columns import ITEM_BYTES
 
-__all__ = ["LARGE_BYTES", "SmallRowReserve"]
-
 LARGE_BYTES = 4 * KIB
 _UNRESERVED_SHARE = 0.75
 

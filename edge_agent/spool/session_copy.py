@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from sqlite3 import Connection
 
-__all__ = ["copy_sessions"]
-
 _SELECT_MESSAGES = "SELECT epoch, seq_first, seq_last, kind, stream, rows, crc32, message FROM messages ORDER BY id"
 _SELECT_LAST_CREATED = "SELECT value FROM properties WHERE name = 'last_created_s'"
 _INSERT_MESSAGE = """

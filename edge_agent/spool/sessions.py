@@ -13,8 +13,6 @@ from sqlite3 import Connection
 from edgewater.protocol.names import epoch_created_s, new_epoch
 from edgewater.system.clock import Clock
 
-__all__ = ["PRIORITIES", "SessionTable", "SpoolSession"]
-
 PRIORITIES = 4
 
 

@@ -19,8 +19,6 @@ from .messages import OVERHEAD_BYTES, MessageRow, MessageTable, PendingChanges
 from .recent_file import LiveMessage
 from .sessions import SessionTable
 
-__all__ = ["UnsavedMessages"]
-
 
 class UnsavedMessages:
     """The unsaved messages of one spool. Other threads may read `batches`, `rows` and `bytes`."""

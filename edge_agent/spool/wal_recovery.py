@@ -22,8 +22,6 @@ from typing import BinaryIO
 
 from edgewater.text.plurals import count_of
 
-__all__ = ["FRAMES_MAX", "WalEvidence", "inspect_wal"]
-
 FRAMES_MAX = 100_000
 _HEADER = struct.Struct(">8I")
 _FRAME = struct.Struct(">6I")

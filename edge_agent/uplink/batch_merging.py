@@ -18,8 +18,6 @@ from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import ITEM_BYTES
 
-__all__ = ["group_for_merging", "merge_batches"]
-
 
 def group_for_merging(batches: Sequence[HeldBatch], rows_max: int, bytes_max: int) -> list[list[HeldBatch]]:
     """Cut batches with the same `mark_name` into consecutive groups that may each become one batch."""

@@ -28,8 +28,6 @@ from .problems import ProblemTracker
 from .reconnect import ReconnectPolicy
 from .send_queue import QUEUE_S
 
-__all__ = ["BrokerFailover", "ConnectionFactory"]
-
 BRIDGE_RESPONSE_TIMEOUT_S = 15.0
 """If no bridge responds for this long and there are several brokers, another broker is tried."""
 CERTIFICATE_RETRY_S = 30.0

@@ -10,8 +10,6 @@ from .mqtt_connection import UplinkConnection
 from .problems import ProblemTracker
 from .send_window import SendWindow
 
-__all__ = ["NO_PROGRESS_S", "DeliveryMonitor"]
-
 NO_PROGRESS_S = 30.0
 _ATTEMPTS_MAX = 2
 """Carrying the same batch more often than this is no progress."""

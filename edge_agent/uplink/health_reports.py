@@ -28,8 +28,6 @@ from edgewater.system.clock import Clock
 from .broker_failover import BrokerFailover
 from .problems import ProblemTracker
 
-__all__ = ["REPORT_INTERVAL_S", "HealthReporter", "find_agent_version"]
-
 REPORT_INTERVAL_S = 10.0
 _UNCHANGED_INTERVAL_S = 60.0
 _BATCH_JITTER_S = 1.0

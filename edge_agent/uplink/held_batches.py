@@ -21,8 +21,6 @@ from edgewater.limits import MIB
 from .batch_merging import group_for_merging, merge_batches
 from .spool_writer import SubmittedBatch
 
-__all__ = ["BYTES_MAX", "HeldBatches", "MergedGroup"]
-
 BYTES_MAX = 2 * MIB
 _BATCH_OVERHEAD_BYTES = 256
 

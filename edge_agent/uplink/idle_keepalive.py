@@ -22,8 +22,6 @@ from typing import NamedTuple
 
 from edgewater.system.files.atomic_files import Sync, open_replacement
 
-__all__ = ["NO_KEEPALIVE", "IdleKeepalive", "IdleTimer", "KeepaliveStep"]
-
 INTERVALS_S = (240, 45, 20)
 """These are below the usual timeouts of 300, 60 and 30 s by enough for a late timer or a lost packet."""
 JITTER_S = 5.0

@@ -28,8 +28,6 @@ from .recent_recovery import restore_recent_batches
 from .send_window import SendWindow
 from .spool_writer import AcknowledgeBatch, SpoolWriter, SubmittedBatch
 
-__all__ = ["BatchIntake", "Route"]
-
 _FILE_SLACK_BYTES = 256 * KIB
 _FILE_RETRY_S = 1.0
 

@@ -22,8 +22,6 @@ from .problems import ProblemTracker
 from .send_window import SendWindow
 from .spool_writer import SubmittedBatch
 
-__all__ = ["LiveBatches"]
-
 _INTERVALS_AFTER_LATE = 6
 _RETRY_S = 1.0
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass, field
 
-__all__ = ["ProblemTracker"]
-
 _FALLBACK_ACTIVITIES = ("disk", "damage")
 """The activities whose errors no later error may hide, worst first."""
 

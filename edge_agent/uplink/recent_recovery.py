@@ -15,8 +15,6 @@ from edgewater.protocol import wire
 
 from .batch_merging import merge_batches
 
-__all__ = ["RecoveredBatches", "count_recent_rows", "restore_recent_batches", "store_recent_batches"]
-
 
 @dataclass(frozen=True, slots=True)
 class RecoveredBatches:

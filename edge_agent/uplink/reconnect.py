@@ -25,8 +25,6 @@ from collections.abc import Sequence
 from edgewater.protocol.load_balancing import Endpoint, create_balancer
 from edgewater.system.backoff import Backoff
 
-__all__ = ["ReconnectPolicy"]
-
 BACKOFF_FIRST_S = 0.4
 BACKOFF_MAX_S = 30.0
 REJECTED_BACKOFF_MAX_S = 3600.0

@@ -16,8 +16,6 @@ from dataclasses import dataclass
 
 from edgewater.limits import KIB
 
-__all__ = ["SendQueue"]
-
 QUEUE_S = 2.0
 WINDOW_BYTES_MIN = 4 * KIB
 """The first and smallest window. It takes about 3 s at 12 kbit/s."""

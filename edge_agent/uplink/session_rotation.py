@@ -26,8 +26,6 @@ from edgewater.system.clock import Clock
 
 from .send_window import SendWindow
 
-__all__ = ["SessionRotator"]
-
 log = logging.getLogger("edgewater.agent")
 
 

@@ -17,8 +17,6 @@ from .broker_failover import BrokerFailover
 from .problems import ProblemTracker
 from .send_window import SendWindow
 
-__all__ = ["SpoolTrimmer"]
-
 _INTERVAL_S = 0.25
 _COMMITS_PER_TRIM = 6
 """With `commit_interval_s`, trimming less often keeps acknowledged batches a little longer but halves the disk writes.

@@ -16,8 +16,6 @@ from collections.abc import Iterable
 
 from edgewater.protocol.topic_filters import filter_covers
 
-__all__ = ["SubscriptionPlanner"]
-
 
 def _is_covered_by_another(pattern: str, patterns: list[str]) -> bool:
     return any(pattern != other and filter_covers(other, pattern) for other in patterns)

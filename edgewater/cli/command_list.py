@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["COMMANDS", "GROUPS", "help_text"]
-
 COMMANDS = {
     "init": ("edgewater_server.cli.init:add_init_command", "write a small project to start from"),
     "up": ("edgewater_server.cli.up:add_up_command", "run all services on this machine, with your functions and jobs"),

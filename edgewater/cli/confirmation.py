@@ -7,8 +7,6 @@ import sys
 
 from edgewater.errors import StopError
 
-__all__ = ["add_yes_option", "confirm"]
-
 
 def add_yes_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")

@@ -5,8 +5,6 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Callable
 
-__all__ = ["DELETING_COMMANDS", "deletes_data"]
-
 
 def _always(_: Namespace) -> bool:
     return True

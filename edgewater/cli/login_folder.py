@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-__all__ = ["CONTROLLER_URL", "get_login_folder"]
-
 CONTROLLER_URL = "controller.url"
 
 

@@ -19,8 +19,6 @@ from edgewater.settings.project import (
     read_lake_setting,
 )
 
-__all__ = ["apply_project_settings", "require_settings_file"]
-
 logger = logging.getLogger("edgewater.project")
 
 

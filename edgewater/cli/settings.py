@@ -14,8 +14,6 @@ from edgewater.settings.loading import format_default, get_declared_fields, get_
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater.settings.values import format_with_unit
 
-__all__ = ["add_settings_command", "render_settings_page"]
-
 _INTRODUCTION = """# Settings
 
 Every service reads its settings from four sources, each of which overrides the previous one: its defaults, its section

@@ -9,8 +9,6 @@ import os
 import sys
 from typing import Any
 
-__all__ = ["STANDARD_OUTPUT", "discard_stdout", "label_stdout_errors"]
-
 STANDARD_OUTPUT = "standard output"
 
 

@@ -16,20 +16,6 @@ import msgspec
 
 from edgewater.system.repeated_hour import SeriesOrder
 
-__all__ = [
-    "CHUNK_ROWS",
-    "ColumnPlan",
-    "DayColumns",
-    "DeviceReadings",
-    "FileBatch",
-    "FileOptions",
-    "FilePosition",
-    "Plan",
-    "RejectedRow",
-    "TableFormat",
-    "TimePlan",
-]
-
 CHUNK_ROWS = 8192
 """The number of rows that are read at a time by default."""
 

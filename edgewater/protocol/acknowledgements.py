@@ -27,22 +27,6 @@ from edgewater.protocol.decoding_types import prepare_type
 
 from .names import EPOCH_MAX
 
-__all__ = [
-    "INVITATION",
-    "MESSAGE_BYTES_MAX",
-    "NONCE_BYTES",
-    "VISITOR_NONCE_PREFIX",
-    "Acknowledgement",
-    "Hello",
-    "SpooledEpoch",
-    "decode_acknowledgement",
-    "decode_hello",
-    "encode",
-    "make_acknowledgement",
-    "make_hello",
-    "make_visitor_nonce",
-]
-
 _VERSION = 1
 NONCE_BYTES = 8
 INVITATION = bytes(NONCE_BYTES)

@@ -15,8 +15,6 @@ from edgewater.errors import DecodeError, LimitError
 from .columns import ARRAY_TYPECODES, ITEM_BYTES, Column, build_column
 from .wire import decode_body, encode_columns
 
-__all__ = ["EncodedPart", "slice_column", "split_body", "split_to_target"]
-
 _OFFSET_BYTES = 4
 _TYPECODE_BY_WIDTH = {1: "B", 2: "h", 4: "i"}
 _GROWTH_MAX = 1.1

@@ -15,8 +15,6 @@ from edgewater.errors import DecodeError
 from . import wire
 from .columns import ARRAY_TYPECODES, Column
 
-__all__ = ["decode_column_values", "decode_rows"]
-
 _TYPECODE_BY_WIDTH = {1: "B", 2: "h", 4: "i"}
 
 

@@ -24,28 +24,6 @@ from edgewater.errors import DecodeError
 from edgewater.limits import KIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 
-__all__ = [
-    "BODY_BYTES_MAX",
-    "CALL_TOPIC_PREFIX",
-    "DISCOVERY_TOPIC_PREFIX",
-    "HEAD_BYTES_MAX",
-    "REPLY_MARGIN_S",
-    "REPLY_TOPIC_PREFIX",
-    "TIMEOUT_MAX_S",
-    "TRACEBACKS_QUERY",
-    "Call",
-    "Offer",
-    "Probe",
-    "Reply",
-    "decode",
-    "device_clock_s",
-    "encode",
-    "enforce_reply_limits",
-    "error_reply",
-    "json_reply",
-    "reply_if_expired",
-]
-
 DISCOVERY_TOPIC_PREFIX = "edgewater/wanted/"
 CALL_TOPIC_PREFIX = "edgewater/call/"
 REPLY_TOPIC_PREFIX = "edgewater/answer/"

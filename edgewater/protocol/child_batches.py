@@ -22,8 +22,6 @@ from .columns import Column, build_column, dictionary_column
 from .names import child_device
 from .streams import DEVICE
 
-__all__ = ["ChildNameError", "count_child_rows", "is_child_batch", "resolve_children", "split_children"]
-
 
 class ChildNameError(DecodeError):
     """Some rows of a batch have an invalid child name. The other rows may be valid."""

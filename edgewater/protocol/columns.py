@@ -33,25 +33,6 @@ import msgspec
 from edgewater import limits
 from edgewater.errors import DecodeError, LimitError, RejectError, quote_value
 
-__all__ = [
-    "ARRAY_TYPECODES",
-    "FIXED_WIDTH",
-    "ITEM_BYTES",
-    "TYPES",
-    "Column",
-    "array_column",
-    "boolean_column",
-    "build_column",
-    "bytes_column",
-    "choose_code_type",
-    "dictionary_column",
-    "float_column",
-    "integer_column",
-    "string_column",
-    "timestamp_column",
-    "validity_bitmap",
-]
-
 TYPES = ("timestamp", "float64", "int64", "bool", "string", "dictionary", "bytes", "float32_array", "float64_array")
 """The position of a type is its number on the wire. A release that lacks a number keeps the batch as a dead letter."""
 FIXED_WIDTH = {"timestamp": 8, "float64": 8, "int64": 8}

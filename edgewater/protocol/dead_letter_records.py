@@ -23,8 +23,6 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["RATE_MAX", "DeadLetter", "TokenBucket", "decode_dead_letter", "encode_dead_letter", "partition_for"]
-
 _VERSION = 1
 PAYLOAD_BYTES_MAX = 512 * 1024
 TEXT_CHARACTERS_MAX = 500

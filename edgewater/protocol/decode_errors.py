@@ -13,8 +13,6 @@ import msgspec
 
 from edgewater.errors import StopError
 
-__all__ = ["DECODE_ERRORS", "require_supported_version"]
-
 DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """Catch these around msgspec's decoders. `json.loads` raises ValueError and RecursionError instead."""
 

@@ -12,8 +12,6 @@ from typing import TypeVar
 
 import msgspec
 
-__all__ = ["prepare_type"]
-
 T = TypeVar("T")
 
 _prepared: set[object] = set()

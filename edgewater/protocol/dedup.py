@@ -50,8 +50,6 @@ from .sharding import shard_of
 from .state_deltas import unpack_chunks
 from .wire import Header, Kind, batch_body
 
-__all__ = ["EpochState", "Outcome", "PartitionDedup", "Verdict"]
-
 _VERSION = 2
 _VERSION_WITH_DELTAS = 3
 """The version of a snapshot that deltas may follow. Readers that do not support deltas reject it and must be upgraded.

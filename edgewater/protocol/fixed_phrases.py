@@ -9,51 +9,6 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = [
-    "HAD_NO_ZONE",
-    "LANDLOCK_DISABLED",
-    "LANDLOCK_FILTERED",
-    "NO_ZONE",
-    "PARTIAL_REASON_PREFIX",
-    "PROBLEM_SEPARATOR",
-    "REFUSED_REASON_PREFIX",
-    "RESULT_REASON_PREFIX",
-    "MappingReason",
-    "describe_assumed_zone",
-    "describe_line",
-    "find_line_precision",
-    "format_exit_problem",
-    "format_function_problem",
-    "format_mapping_prefix",
-    "format_name_taken",
-    "format_no_call_rule",
-    "format_omitted_functions",
-    "format_pause",
-    "format_receiver_failure",
-    "format_result_prefix",
-    "format_step_prefix",
-    "format_stuck_call",
-    "format_traceback_prefix",
-    "format_undo",
-    "format_zone_note",
-    "get_failing_function",
-    "get_stuck_function",
-    "is_assumed_zone_note",
-    "is_exit_problem",
-    "is_name_taken",
-    "is_no_call_rule",
-    "is_pause",
-    "is_undo",
-    "is_zone_note",
-    "parse_failed_step",
-    "parse_mapping_reason",
-    "parse_receiver_failure",
-    "parse_rejecting_table",
-    "parse_step_traceback",
-    "split_problems",
-    "was_too_new",
-]
-
 # These are values of `landlock_problem` in a console's status.
 LANDLOCK_DISABLED = "Landlock is switched off in the kernel"
 LANDLOCK_FILTERED = "a filter of system calls forbids Landlock"

@@ -30,16 +30,6 @@ from edgewater.protocol.fixed_phrases import (
     split_problems,
 )
 
-__all__ = [
-    "INTERVAL_MAX_S",
-    "PROBLEM_CHARACTERS_MAX",
-    "HealthReport",
-    "decode_report",
-    "encode_report",
-    "join_problems",
-    "make_report",
-]
-
 _VERSION = 1
 MESSAGE_BYTES_MAX = 4 * 1024
 PROBLEM_CHARACTERS_MAX = 300

@@ -23,18 +23,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.files.file_locks import try_lock
 
-__all__ = [
-    "STORE_NAME",
-    "UPLOADS_FOLDER",
-    "DeletionNote",
-    "find_import_folders",
-    "has_deletion_notes",
-    "is_upload",
-    "lock_import_folder",
-    "noting_deletion",
-    "read_deletion_notes",
-]
-
 STORE_NAME = "imports.sqlite"
 UPLOADS_FOLDER = "uploads"
 """In a stack's directory. Each console has a temporary folder in it, and that has one for each uploaded file."""

@@ -11,19 +11,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
-__all__ = [
-    "DeviceCorrections",
-    "ImportedRows",
-    "LiveReadings",
-    "RowKey",
-    "RowRange",
-    "SeriesKey",
-    "Sessions",
-    "Value",
-    "build_row_keys",
-    "format_import_mark",
-]
-
 Value: TypeAlias = float | str
 RowKey: TypeAlias = tuple[str, int, Value]
 """A reading's name, time and value, or a dead letter's reason, line number and payload."""

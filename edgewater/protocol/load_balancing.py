@@ -23,19 +23,6 @@ from typing import Protocol
 
 from edgewater.errors import RejectError, SettingsError, quote_value, redact_url
 
-__all__ = [
-    "CALL_STRATEGIES",
-    "STRATEGIES",
-    "Balancer",
-    "Endpoint",
-    "RandomChoice",
-    "RoundRobin",
-    "WeightedRoundRobin",
-    "create_balancer",
-    "create_call_balancer",
-    "parse_endpoints",
-]
-
 STRATEGIES = ("random", "round-robin", "weighted")
 CALL_STRATEGIES = ("least-busy", *STRATEGIES, "hash")
 _ENDPOINTS_MAX = 64

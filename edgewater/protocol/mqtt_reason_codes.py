@@ -6,8 +6,6 @@ translated to reason codes. MQTT 3.1.1 has no other reason codes, so its brokers
 
 from __future__ import annotations
 
-__all__ = ["advice_for_reason_code", "advice_on_connect", "explain_close_before_connack"]
-
 _ADVICE = {
     0x84: "the broker does not speak this MQTT version; set mqtt_version to the other one (3.1.1 or 5)",
     0x85: "the broker rejects this client id; allow it in the broker's configuration",

@@ -15,17 +15,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 
 from .load_balancing import Endpoint, parse_endpoints
 
-__all__ = [
-    "BROKERS_MAX",
-    "MQTTS_PORT",
-    "MQTT_PORT",
-    "MQTT_URL_DEFAULT",
-    "MqttAddress",
-    "parse_broker_urls",
-    "parse_mqtt_endpoints",
-    "parse_mqtt_url",
-]
-
 MQTT_PORT = 1883
 MQTTS_PORT = 8883
 MQTT_URL_DEFAULT = f"mqtt://127.0.0.1:{MQTT_PORT}"

@@ -15,27 +15,6 @@ import re
 from edgewater import limits
 from edgewater.errors import RejectError, quote_value
 
-__all__ = [
-    "CHILD_SEPARATOR",
-    "EPOCH_MAX",
-    "KEY_PREFIX",
-    "check_child",
-    "check_device",
-    "check_device_or_child",
-    "check_function",
-    "check_stream",
-    "child_device",
-    "decode_device_name",
-    "describe_name_hazard",
-    "device_to_key",
-    "epoch_created_s",
-    "get_gateway",
-    "key_to_device",
-    "label_device",
-    "new_epoch",
-    "sanitize_device_name",
-]
-
 CHILD_SEPARATOR = "~"
 KEY_PREFIX = "k--"
 """The start of a device that stands for an escaped Kafka key."""

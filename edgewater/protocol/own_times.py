@@ -13,8 +13,6 @@ from typing import Any, NamedTuple
 from edgewater.protocol.reading_values import as_integer
 from edgewater.protocol.time_units import datetime_to_us, microseconds_since_1970
 
-__all__ = ["OWN_TIME_KEYS", "OwnTime", "find_own_time", "parse_time_with_offset", "read_own_time"]
-
 OWN_TIME_KEYS = ("ts", "time", "timestamp")
 """The top-level keys that may hold the time. The first one with such a time wins."""
 _AGE_MAX_US = 7 * 86_400_000_000

@@ -25,24 +25,6 @@ from typing import Any, NamedTuple, SupportsFloat
 from edgewater import limits
 from edgewater.errors import LimitError, RejectError, quote_value
 
-__all__ = [
-    "ABSENT_TYPES",
-    "EMPTY_TEXT",
-    "NO_READING",
-    "ReadingValue",
-    "as_integer",
-    "check_text",
-    "convert_declared_string",
-    "convert_message_text",
-    "exact_float",
-    "is_complex",
-    "is_id_with_text",
-    "is_numpy_float",
-    "looks_like_id",
-    "shorten_float32",
-    "to_reading_value",
-]
-
 _EXACT_MAX = 1 << 53
 _WORDS = {"true": 1.0, "on": 1.0, "yes": 1.0, "false": 0.0, "off": 0.0, "no": 0.0}
 _WORD_CHARACTERS_MAX = 5

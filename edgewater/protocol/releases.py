@@ -20,26 +20,6 @@ from edgewater.limits import FUNCTION_VERSION_BYTES, MIB
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = [
-    "MANIFEST_BYTES_MAX",
-    "RELEASE_BYTES_MAX",
-    "RELEASE_FILES_MAX",
-    "Blob",
-    "Build",
-    "DeploymentName",
-    "Digest",
-    "Manifest",
-    "Platform",
-    "ReleaseFile",
-    "check_deployment_name",
-    "check_relative_path",
-    "decode_manifest",
-    "describe_blob",
-    "encode_manifest",
-    "release_version",
-    "select_wheels",
-]
-
 MANIFEST_FORMAT = 1
 MANIFEST_BYTES_MAX = 4 * MIB
 RELEASE_BYTES_MAX = 512 * MIB

@@ -22,18 +22,6 @@ from edgewater.protocol.decoding_types import prepare_type
 
 from .sharding import shard_table
 
-__all__ = [
-    "PARTITIONS_MAX",
-    "ShardTable",
-    "decode_table",
-    "decode_valid_tables",
-    "encode_table",
-    "first_table",
-    "newest_table",
-    "next_shard_table",
-    "spread_to_new_partitions",
-]
-
 _VERSION = 1
 PARTITIONS_MAX = 1000
 """The largest number of partitions that Edgewater creates for a log."""

@@ -20,8 +20,6 @@ from edgewater.errors import RejectError, quote_value
 
 from .names import get_gateway
 
-__all__ = ["HashRing", "shard_of", "shard_table"]
-
 _VIRTUAL_NODES = 128
 _MEMBERS_MAX = 4096
 _DEVICE_CACHE_SIZE = 1 << 17

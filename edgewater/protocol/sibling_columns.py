@@ -23,8 +23,6 @@ from edgewater.limits import COLUMN_NAME_CHARACTERS_MAX
 
 from .reading_values import exact_float
 
-__all__ = ["SIBLING_SUFFIXES", "OddCell", "choose_sibling", "find_siblings", "fit_declared_type", "iterate_siblings"]
-
 SIBLING_SUFFIXES = {
     "string": "text",
     "float64": "number",

@@ -10,8 +10,6 @@ from collections.abc import Sequence
 
 from edgewater.errors import DecodeError
 
-__all__ = ["pack_chunks", "unpack_chunks"]
-
 _MAGIC = b"\xedPIECES"
 _COUNT = struct.Struct("<I")
 _SIZE = struct.Struct("<Q")

@@ -17,28 +17,6 @@ from edgewater.errors import RejectError, quote_value
 
 from .names import check_stream
 
-__all__ = [
-    "CLOCK_CORRECTIONS",
-    "CLOCK_CORRECTION_COLUMNS",
-    "DEAD_LETTERS",
-    "DEAD_LETTER_CHARACTERS_MAX",
-    "DEAD_LETTER_COLUMNS",
-    "DEVICE",
-    "IMPORTED",
-    "MINUTES",
-    "PARTIALS_SUFFIX",
-    "READINGS",
-    "READINGS_COLUMNS",
-    "READINGS_TEXT",
-    "READINGS_TEXT_COLUMNS",
-    "REPLAYED",
-    "RESERVED_TABLES",
-    "ROW_KEY_COLUMN",
-    "TABLE_CHARACTERS_MAX",
-    "UNSET_CLOCK",
-    "check_user_stream",
-]
-
 READINGS = "readings"
 READINGS_COLUMNS: Mapping[str, str] = {"ts": "timestamp", "name": "dictionary", "value": "float64"}
 

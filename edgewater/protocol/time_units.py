@@ -13,8 +13,6 @@ from typing import Literal
 from edgewater.errors import quote_value
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 
-__all__ = ["TIME_UNITS", "TimeUnit", "datetime_to_us", "guess_time_unit", "microseconds_since_1970", "us_to_datetime"]
-
 TimeUnit = Literal["s", "ms", "us", "ns"]
 TIME_UNITS: dict[TimeUnit, str] = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "nanoseconds"}
 _FACTORS: dict[TimeUnit, int] = {"s": 1_000_000, "ms": 1_000, "us": 1}

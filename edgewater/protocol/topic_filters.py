@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from itertools import zip_longest
 
-__all__ = ["filter_covers", "filter_matches", "filters_overlap"]
-
 
 def filter_matches(topic_filter: str, topic: str) -> bool:
     """Return True if the filter matches `topic`. A leading wildcard never matches a topic that starts with `$`."""

@@ -20,24 +20,6 @@ from edgewater.errors import DecodeError, RejectError, quote_value
 from .names import check_device
 from .sharding import shard_of
 
-__all__ = [
-    "DESIRED_TOPIC_PREFIX",
-    "LOG_BATCHES",
-    "LOG_CHECKPOINTS",
-    "LOG_SHARDS",
-    "LOG_STATUS",
-    "LOG_TABLES",
-    "OWN_LOG_TOPICS",
-    "REPORTED_TOPIC_PREFIX",
-    "ack_topic",
-    "batch_topic",
-    "hello_topic",
-    "is_kafka_topic",
-    "report_topic",
-    "shard_filters",
-    "split_device_topic",
-]
-
 LOG_BATCHES = "edgewater.batches"
 LOG_TABLES = "edgewater.tables"
 LOG_CHECKPOINTS = "edgewater.checkpoints"

@@ -48,32 +48,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from .columns import FIXED_WIDTH, TYPES, Column, check_column
 from .names import EPOCH_MAX, check_device, check_function, check_stream
 
-__all__ = [
-    "CHILDREN_VERSION",
-    "MULTI_DEVICE_VERSION",
-    "Coding",
-    "GapReason",
-    "Header",
-    "Kind",
-    "SkippedBatch",
-    "batch_body",
-    "declared_body_bytes",
-    "decode_body",
-    "decode_columns",
-    "decode_header",
-    "decode_skipped",
-    "encode_batch",
-    "encode_close",
-    "encode_columns",
-    "encode_marker",
-    "encode_part",
-    "encode_skip",
-    "has_child_column",
-    "locate_fixed_width_values",
-    "parse_message_header",
-    "replace_epoch",
-]
-
 _MAGIC = b"\xedG"
 _FIXED = struct.Struct("<2sHBBBBQQQIIII8sBBBB")
 _CRC = struct.Struct("<I")

@@ -11,8 +11,6 @@ from collections.abc import Sequence
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["convert_text", "describe_mismatch"]
-
 _BOOLEAN = "a boolean"
 _NUMBER = "a number"
 _TEXT = "text"

@@ -5,8 +5,6 @@ Edgewater's tests run both generated files unchanged.
 
 from __future__ import annotations
 
-__all__ = ["render_function_file", "render_test_file"]
-
 _FUNCTIONS = '''"""Functions of this device. Check them:  edgewater functions check NAME.py
 Run them:  edgewater up, if edgewater.toml lists this file, or else edgewater up NAME.py
 On another machine:  edgewater agent run NAME.py --device my-device --mqtt mqtt://127.0.0.1:1883

@@ -24,8 +24,6 @@ from typing import Any
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["ScriptHeader", "check_config_value", "parse_header", "read_header"]
-
 _OPENING = re.compile(r"# /// ([a-zA-Z0-9-]+)")
 _CLOSING = "# ///"
 _LIKE_AN_OPENING = re.compile(r"#\s*///\s*script\s*")

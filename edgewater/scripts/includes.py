@@ -19,8 +19,6 @@ from pathlib import Path, PurePath, PurePosixPath
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["LocalModules", "check_local_imports", "expand_includes", "read_local_modules"]
-
 _ALWAYS_INSTALLED = frozenset({*sys.stdlib_module_names, "edge_agent", "edgewater", "msgspec", "paho"})
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["mentions_app"]
-
 _APP_NAME_PATTERN = re.compile(
     rb"(?m)^(?:app|application)\b|^def (?:app|application)\b|^from\b.*\bimport\b.*\b(?:app|application)\b"
 )

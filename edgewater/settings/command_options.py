@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["CommandOptions", "get_command_options", "use_command_options"]
-
 
 @dataclass(frozen=True, slots=True)
 class CommandOptions:

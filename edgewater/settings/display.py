@@ -12,8 +12,6 @@ from .loading import load_settings, setting
 from .project import read_project_timezone
 from .toml_file import TomlFile
 
-__all__ = ["DisplaySettings", "load_timezone"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class DisplaySettings:

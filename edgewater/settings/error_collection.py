@@ -13,8 +13,6 @@ from contextvars import ContextVar
 
 from edgewater.errors import SettingsError
 
-__all__ = ["collect_errors", "skip_on_error"]
-
 _messages: ContextVar[dict[str, None] | None] = ContextVar("messages", default=None)
 
 

@@ -27,24 +27,6 @@ from .sections import format_variable_location
 from .toml_file import FILE_BYTES_MAX, TomlFile
 from .toml_table import TomlTable
 
-__all__ = [
-    "DATA_DIRECTORY",
-    "FILE_KEYS",
-    "FOLDER_VARIABLE",
-    "LAKE_VARIABLE",
-    "SETTINGS_FILE",
-    "ZONE_VARIABLE",
-    "ProjectFile",
-    "explain_unused",
-    "find_settings_file",
-    "get_project_file",
-    "has_project_table",
-    "read_configured_lake",
-    "read_lake_setting",
-    "read_project_files",
-    "read_project_timezone",
-]
-
 SETTINGS_FILE = Path("edgewater.toml")
 DATA_DIRECTORY = Path("edgewater-data")
 FOLDER_VARIABLE = "EDGEWATER_PROJECT"

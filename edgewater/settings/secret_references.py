@@ -7,8 +7,6 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 
-__all__ = ["SECRET_PREFIXES", "locate_secret_file", "resolve_secret"]
-
 SECRET_PREFIXES = ("env:", "file:")
 
 

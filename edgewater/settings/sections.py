@@ -12,15 +12,6 @@ from typing import Any
 from edgewater.server_packages import require_package
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = [
-    "SECTIONS",
-    "format_variable_location",
-    "has_variable_location",
-    "hint_for_unknown_section",
-    "import_settings_class",
-    "suggest_name",
-]
-
 SECTIONS = {
     "agent": "edge_agent.settings:AgentSettings",
     "mqtt": "edgewater_server.mqtt_broker.settings:MqttSettings",

@@ -22,8 +22,6 @@ from edgewater.text.editor_encodings import decode_edited_file
 
 from .toml_lines import KeyLines
 
-__all__ = ["TomlFile"]
-
 FILE_BYTES_MAX = 1 << 20
 _AT_LINE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 

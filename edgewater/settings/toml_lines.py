@@ -13,8 +13,6 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
-__all__ = ["KeyLines"]
-
 KeyPath = tuple[str | int, ...]
 """The keys that lead to a value. An integer is an index into an array."""
 

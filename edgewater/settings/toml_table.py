@@ -12,8 +12,6 @@ from .error_collection import skip_on_error
 from .sections import TABLES, suggest_name
 from .toml_file import TomlFile
 
-__all__ = ["TomlTable"]
-
 
 class TomlTable:
     """The table `values` at key path `place` in `document`.

@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from edgewater.errors import quote_value
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["DOES_NOT_EXIST", "RETENTION_SETTING", "WARNINGS_MAX", "UnmatchedName", "find_nearest", "list_examples"]
-
 DOES_NOT_EXIST = "does not exist"
 RETENTION_SETTING = "[worker] retention"
 WARNINGS_MAX = 20

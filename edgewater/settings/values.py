@@ -19,8 +19,6 @@ from typing import Any
 from edgewater.errors import SettingsError, quote_value
 from edgewater.text.durations import match_duration, split_quantity
 
-__all__ = ["check_value", "convert_setting", "format_with_unit", "get_units"]
-
 _BYTES = {"B": 1} | {f"{letter}iB": 1024**power for power, letter in enumerate("KMGT", 1)}
 _BYTES |= {f"{letter}B": 1000**power for power, letter in enumerate("kMGT", 1)}
 _USUAL_TIME_UNITS = ("ms", "s", "min", "h", "d")

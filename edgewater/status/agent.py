@@ -11,8 +11,6 @@ from edgewater.text.plurals import count_of
 from .base import Count, Status
 from .conditions import Condition
 
-__all__ = ["AgentStatus", "DeploymentEntry", "DeploymentsEntry", "FunctionEntry"]
-
 
 class FunctionEntry(TypedDict):
     """A function. `version` is empty until it has loaded. Only an HTTP function has `url` and the keys after it."""

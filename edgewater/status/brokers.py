@@ -14,17 +14,6 @@ from .base import Count, Status, Time
 from .conditions import Condition, make_warning
 from .unread_topics import UnreadTopicEntry, list_unread_notes
 
-__all__ = [
-    "DropEntry",
-    "JournalProblemEntry",
-    "KafkaStatus",
-    "LogStatus",
-    "MqttStatus",
-    "RefusedClientEntry",
-    "describe_refusal",
-    "is_warning",
-]
-
 _RECENT_DROP_S = 60.0
 """A broker is reported as dropping messages for this long after its last drop."""
 _REFUSED_NAMED_MAX = 5

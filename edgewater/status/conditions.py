@@ -6,8 +6,6 @@ from typing import Any, Literal
 
 import msgspec
 
-__all__ = ["LOSS_REPORT_S", "Condition", "Level", "make_warning"]
-
 Level = Literal["problem", "alert", "warning", "note"]
 """A problem keeps work from being done, and makes `status` fail. An alert is shown as a warning, but is sent like a
 problem, because data is lost or at risk. A warning keeps the stack from being called well. A note needs no action."""

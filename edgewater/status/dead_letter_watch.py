@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 
 from edgewater.status.notices import Notice
 
-__all__ = ["DEAD_LETTERS", "DeadLetterWatch"]
-
 DEAD_LETTERS = "dead letters"
 """The kind of the warning."""
 _RISES_MIN = 3

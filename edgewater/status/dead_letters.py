@@ -6,8 +6,6 @@ from typing import TypedDict
 
 from .base import Count
 
-__all__ = ["RECENT_DAYS", "DeadLetterCounts", "DeadLetterGroup"]
-
 RECENT_DAYS = 7
 
 

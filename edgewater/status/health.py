@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from edgewater.status.base import ServiceState, Status
 
-__all__ = ["STALE_S", "ProcessHealth", "find_peer_problem", "find_status_problem", "process_health"]
-
 STALE_S = 30.0
 """A service is not ready if its status is older than this."""
 _NOT_READY_STATES: tuple[ServiceState, ...] = ("starting", "stopping", "draining", "stopped")

@@ -20,8 +20,6 @@ from edgewater.system.error_messages import make_printable
 from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.system.processes.background_threads import start_thread_without_signals
 
-__all__ = ["HealthServer"]
-
 CONNECTIONS_MAX = 32
 _REQUEST_BYTES_MAX = 8192
 

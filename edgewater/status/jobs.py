@@ -14,22 +14,6 @@ from .base import Count, Number, Status, Time
 from .conditions import Condition, make_warning
 from .dead_letters import DeadLetterCounts
 
-__all__ = [
-    "STOPPED_JOB",
-    "CatalogJobs",
-    "DerivedTableEntry",
-    "EngineStatus",
-    "FailureEntry",
-    "FreshnessEntry",
-    "MaintenanceEntry",
-    "PartitionEntry",
-    "ProjectDifference",
-    "RunnerEntry",
-    "StepsEntry",
-    "TableHostStatus",
-    "WorkerStatus",
-]
-
 STOPPED_JOB = "stopped job"
 """The kind of notice for a job whose Python steps no process runs."""
 

@@ -11,8 +11,6 @@ from .ingest import BridgeStatus, DevicesStatus, MappingStatus
 from .jobs import EngineStatus, WorkerStatus
 from .services import AlarmsStatus, CaStatus, ConsoleStatus, ControllerStatus, GatewayStatus, UpStatus
 
-__all__ = ["SERVICE_KINDS", "ServiceKind", "get_service_kind"]
-
 
 class ServiceKind(NamedTuple):
     """A kind of service.

@@ -20,8 +20,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from .base import Loss
 from .conditions import LOSS_REPORT_S
 
-__all__ = ["LossRecord"]
-
 _log = logging.getLogger("edgewater.status.status_file")
 
 _AFTER_START_S = 600.0

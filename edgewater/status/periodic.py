@@ -10,8 +10,6 @@ from typing import Self
 from edgewater.errors import EdgewaterError
 from edgewater.status.thread_failures import clear_failure, record_failure
 
-__all__ = ["PeriodicCheck"]
-
 _CLOSE_S = 1.0
 
 

@@ -11,16 +11,6 @@ from edgewater.errors import SettingsError, quote_value
 from edgewater.probe import ADDRESS_VARIABLE, PATHS, parse_address
 from edgewater.status.health import process_health
 
-__all__ = [
-    "LOG_FORMAT_VARIABLE",
-    "apply_log_format",
-    "discard_health_address",
-    "get_child_output",
-    "get_health_variables",
-    "start_health_server",
-    "wants_json_logs",
-]
-
 LOG_FORMAT_VARIABLE = "EDGEWATER_LOG_FORMAT"
 TIMEOUT_VARIABLE = "EDGEWATER_HEALTH_TIMEOUT_S"
 TIMEOUT_S = 120.0

@@ -8,8 +8,6 @@ from collections.abc import Callable
 
 from edgewater.status.notices import Notice
 
-__all__ = ["ThreadWatch", "clear_failure", "record_failure"]
-
 _THREADS_MAX = 10
 _ERROR_CHARACTERS_MAX = 300
 

@@ -18,14 +18,6 @@ from edgewater.text.plurals import count_of
 
 from .conditions import Condition, make_warning
 
-__all__ = [
-    "TOPICS_MAX",
-    "UnreadTopicEntry",
-    "UnreadTopicList",
-    "is_control_topic",
-    "list_unread_notes",
-]
-
 TOPICS_MAX = 20
 EXPIRY_S = 86_400.0
 _NAMED_MAX = 3

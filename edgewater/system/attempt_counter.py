@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-__all__ = ["AttemptCounter"]
-
 _DOUBLINGS_MAX = 30
 
 log = logging.getLogger(__name__)

@@ -10,8 +10,6 @@ from collections.abc import Sequence
 from sys import getsizeof
 from typing import Any
 
-__all__ = ["ENTRY_BYTES", "CacheBudget", "measure_bytes"]
-
 ENTRY_BYTES = 64
 """What a dictionary takes for an entry, with its spare room."""
 _MISSES_PER_ENTRY_MAX = 10

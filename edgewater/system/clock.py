@@ -7,8 +7,6 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
-__all__ = ["Clock", "ManualClock", "SystemClock", "format_utc_minute", "read_utc"]
-
 _TIME_ERROR = 5
 _TIMEX_BYTES = 256
 """`struct timex` has 208 bytes on 64-bit systems. A zeroed struct makes the call read-only."""

@@ -20,8 +20,6 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError, quote_value
 
-__all__ = ["crash_point"]
-
 
 def _parse_spec(text: str) -> tuple[str, int]:
     name, _, count = text.partition(":")

@@ -19,8 +19,6 @@ from edgewater.system.processes.own_user import get_user_id
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
-__all__ = ["EXIT_FAILED", "EXIT_INTERNAL_ERROR", "NEEDS_LINUX", "explain_error", "make_printable"]
-
 EXIT_FAILED = 1
 EXIT_INTERNAL_ERROR = 70
 """The exit status for a bug in Edgewater: EX_SOFTWARE in sysexits.h."""

@@ -21,8 +21,6 @@ from typing import TextIO
 
 from edgewater.system.processes.background_threads import start_thread_without_signals
 
-__all__ = ["log_as_json", "open_relay"]
-
 _LINE_CHARACTERS_MAX = 64 * 1024
 _ERROR_PREFIX = "edgewater: "
 _RELAY_TIMEOUT_S = 1.0

@@ -16,23 +16,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-__all__ = [
-    "IS_MACOS",
-    "OPEN_FILES_MAX",
-    "POLL_PEER_CLOSED",
-    "bind_local_socket",
-    "drop_cached_pages",
-    "get_local_address",
-    "guard_child",
-    "prepare_orphan_signal",
-    "raise_open_file_limit",
-    "read_peer_user",
-    "read_time_since_boot_ns",
-    "set_keepalive_idle",
-    "set_orphan_signal",
-    "sync_file_data",
-]
-
 IS_MACOS = sys.platform == "darwin"
 OPEN_FILES_MAX = 10_240 if IS_MACOS else 65_536
 """macOS may refuse more than its OPEN_MAX, even without a hard limit. See its setrlimit(2)."""

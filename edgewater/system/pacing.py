@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["compute_period_s"]
-
 
 def compute_period_s(took_s: float, pause_max_s: float = 60.0) -> float:
     """Return the time from one start to the next at which the work takes a tenth of the time.

@@ -7,8 +7,6 @@ import os
 import re
 from collections.abc import Mapping
 
-__all__ = ["build_uv_environment", "list_uv_options", "parse_pip_settings"]
-
 _UV_VARIABLES_KEPT = ("UV_CACHE_DIR", "UV_HTTP_TIMEOUT", "UV_NATIVE_TLS", "UV_OFFLINE", "UV_SYSTEM_CERTS")
 """uv's other settings could make it choose versions that pip's indexes lack."""
 _LIST_VARIABLES = {"index-url": "UV_DEFAULT_INDEX", "extra-index-url": "UV_INDEX", "trusted-host": "UV_INSECURE_HOST"}

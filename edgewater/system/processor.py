@@ -8,8 +8,6 @@ from functools import cache
 
 from edgewater.errors import StopError
 
-__all__ = ["check_processor"]
-
 _CPUINFO = "/proc/cpuinfo"
 _TRIAL = """
 import resource

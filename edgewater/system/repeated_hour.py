@@ -13,8 +13,6 @@ from typing import NamedTuple
 from edgewater.system.zone_offsets import HOUR_US, ZoneOffsets
 from edgewater.text.date_formats import DAY_US
 
-__all__ = ["RepeatedHour", "SeriesOrder", "SeriesState"]
-
 SeriesState = tuple[int, int, int]
 """The last local time of a series, its fold (1 in the second occurrence) and its last step. Imports store it."""
 

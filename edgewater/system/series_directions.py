@@ -13,8 +13,6 @@ from collections.abc import Sequence
 from edgewater.system.repeated_hour import RepeatedHour, SeriesOrder
 from edgewater.system.zone_offsets import HOUR_US
 
-__all__ = ["SeriesDirections"]
-
 _UNCERTAIN_US = 2 * HOUR_US
 """Two times that are closer may both be in the repeated hour."""
 

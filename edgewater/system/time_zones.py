@@ -11,8 +11,6 @@ from pathlib import Path
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["WORKBOOK_ZONE_PROPERTY", "check_timezone", "find_machine_timezone", "resolve_timezone"]
-
 WORKBOOK_ZONE_PROPERTY = "Edgewater time zone"
 """The document property in which an exported workbook names the zone of its times, because Excel's have none."""
 _ZONE_FILE_NAME = re.compile(r"[A-Za-z0-9_+/-]{1,64}")

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Tracer
 
-__all__ = ["ON", "begin", "close", "record", "trace_id"]
-
 _TIMEOUT_S = 2.0
 
 log = logging.getLogger("edgewater.system.tracing")

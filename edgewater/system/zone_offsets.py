@@ -9,8 +9,6 @@ from datetime import datetime, timedelta, tzinfo
 
 from edgewater.text.date_formats import DAY_US
 
-__all__ = ["HOUR_US", "MINUTE_US", "ZoneOffsets", "describe_skipped_time", "format_local_time"]
-
 MINUTE_US = 60_000_000
 HOUR_US = 60 * MINUTE_US
 _CACHE_SIZE_MAX = 100_000

@@ -14,8 +14,6 @@ from pathlib import Path
 
 from edgewater.system.time_zones import resolve_timezone
 
-__all__ = ["load_zone"]
-
 _VERSION_PREFIX = "# version "
 
 

@@ -12,22 +12,6 @@ from typing import NamedTuple
 
 from edgewater.errors import quote_value
 
-__all__ = [
-    "AMBIGUOUS_ZONES",
-    "DAY_US",
-    "SECOND_US",
-    "ParsedTime",
-    "TimeKind",
-    "classify_time",
-    "parse_date_us",
-    "parse_datetime",
-    "parse_time_of_day",
-    "parse_unambiguous_datetime",
-    "parse_utc_offset",
-    "parse_year",
-    "unresolved_zone",
-]
-
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 _TIME_CHARACTERS_MAX = 120

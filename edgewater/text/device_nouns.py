@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["DEVICE_NOUNS"]
-
 DEVICE_NOUNS = (
     "asset|beacon|buoy|client|device|equipment|inverter|logger|machine|meter|node|station|stations|stn|terminal|thing|"
     "tracker|turbine|vehicle|"

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 
 from edgewater.text.tables import align_columns, escape_text
 
-__all__ = ["Finding", "format_findings"]
-
 
 @dataclass(frozen=True, slots=True)
 class Finding:

@@ -17,15 +17,6 @@ from fractions import Fraction
 
 from edgewater.errors import RejectError, SettingsError, quote_value
 
-__all__ = [
-    "Purpose",
-    "collect_duration_warnings",
-    "match_duration",
-    "parse_duration_seconds",
-    "split_quantity",
-    "warn_of_duration",
-]
-
 _DIGITS = r"(?:[0-9][0-9_]{0,39}(?:\.[0-9]{0,40})?|\.[0-9]{1,40})"
 _QUANTITY = re.compile(rf"([+-]?{_DIGITS}(?:[eE][+-]?[0-9]{{1,2}})?)\s*([A-Za-z]*)")
 _SECONDS_BY_UNIT = {

@@ -6,8 +6,6 @@ from pathlib import Path
 
 from edgewater.errors import SettingsError
 
-__all__ = ["decode_edited_file"]
-
 
 def decode_edited_file(path: Path, raw: bytes) -> str:
     """Decode UTF-8, with or without a byte order mark. Raise SettingsError with the line for anything else."""

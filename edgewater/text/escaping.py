@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import logging
 
-__all__ = ["escape_lines", "escape_text", "log_to_stderr"]
-
 
 def escape_text(text: str) -> str:
     r"""Return `text` on one line, with unprintable characters (including C1 and bidirectional controls) as escapes like

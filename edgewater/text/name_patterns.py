@@ -14,16 +14,6 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from edgewater.errors import RejectError, quote_value
 from edgewater.text.plurals import count_of
 
-__all__ = [
-    "FLOOD_AGE_MAX_US",
-    "FLOOD_NAMES_MIN",
-    "advise_narrowing",
-    "compile_patterns",
-    "is_pattern",
-    "make_matcher",
-    "suggest_patterns",
-]
-
 FLOOD_NAMES_MIN = 1000
 FLOOD_AGE_MAX_US = 7 * 86_400_000_000
 """A name counts for a warning only this long, so that the warning ends even if nobody deletes anything."""

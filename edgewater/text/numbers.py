@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-__all__ = ["choose_digits", "format_exact", "format_number", "format_pair"]
-
 _DIGITS = 6
 _COORDINATE_DIGITS = 9
 _EXACT_DIGITS = 17

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["count_of", "format_days"]
-
 
 def count_of(count: int, singular: str, plural: str = "") -> str:
     """Return "1 alarm" or "2,000 alarms". Give `plural` for a noun that does not simply add an s."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-__all__ = ["find_closest_name"]
-
 _CANDIDATES_MAX = 5
 _SIMILARITY_MIN = 0.75
 """Below this, unrelated words match: `rename` and `remove` have a similarity of 0.67."""

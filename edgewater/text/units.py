@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["format_duration", "format_size"]
-
 
 def format_duration(seconds: float | None) -> str:
     """Format a duration as `0.4 s`, `12 s`, `5 min`, `2 h 5 min` or `3 d 4 h`."""

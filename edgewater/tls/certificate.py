@@ -16,8 +16,6 @@ from datetime import UTC, datetime
 
 from edgewater.errors import DecodeError
 
-__all__ = ["CertificateId", "CertificateInfo", "is_revoked", "parse_certificate_id", "parse_certificate_info"]
-
 _SEQUENCE = 0x30
 _SET = 0x31
 _VERSION = 0xA0

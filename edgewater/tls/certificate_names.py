@@ -2,23 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = [
-    "AUTHORITY_PREFIX",
-    "BUILT_IN_SERVICES",
-    "CA_SERVICE",
-    "CONSOLE_SERVICE",
-    "CONTROLLER_SERVICE",
-    "GATEWAY_SERVICE",
-    "HOST_PREFIX",
-    "LOCAL_USER",
-    "LOG_SERVICE",
-    "MQTT_SERVICE",
-    "USER_PREFIX",
-    "VERIFIED_BY_DEVICES",
-    "is_host",
-    "is_user",
-]
-
 CONTROLLER_SERVICE = "service:controller"
 """The controller. Devices run only the code that a certificate with this name has signed."""
 CONSOLE_SERVICE = "service:console"

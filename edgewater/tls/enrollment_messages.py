@@ -32,27 +32,6 @@ from edgewater.errors import DecodeError, SettingsError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = [
-    "REQUEST_BYTES_MAX",
-    "RESPONSE_BYTES_MAX",
-    "SECRET_BYTES",
-    "CertificateGrant",
-    "CertificateRefusal",
-    "EnrollRequest",
-    "EnrollmentToken",
-    "ReadmitRequest",
-    "RedateRequest",
-    "RenewRequest",
-    "TimeAnswer",
-    "authorities_digest",
-    "build_readmission_statement",
-    "certificate_fingerprint",
-    "decode",
-    "decode_token_bytes",
-    "encode",
-    "parse_ca_url",
-]
-
 REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 """A response includes the revocation list, which takes about 40 bytes for each certificate."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["ServerRefusedError", "explain_tls_error", "is_unexplained_refusal", "is_unknown_ca", "is_without_tls"]
-
 _UNKNOWN_CA = (
     "was issued by an unknown CA; add that CA to authorities.pem in the identity folder, or join with the line that "
     "`edgewater enroll` prints there"

@@ -19,8 +19,6 @@ from urllib.parse import unquote_to_bytes, urlsplit
 from edgewater.errors import SettingsError
 from edgewater.system.network.listen_addresses import format_host_port
 
-__all__ = ["HttpProxy", "ProxyError", "open_connection", "parse_proxy"]
-
 _FORM = "write http://host:port or http://user:password@host:port"
 
 

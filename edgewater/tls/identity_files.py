@@ -18,23 +18,6 @@ from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.system.processes.own_user import is_root
 
-__all__ = [
-    "ALLOWED_SERVERS",
-    "AUTHORITIES",
-    "CERTIFICATE",
-    "JOINED",
-    "KEY",
-    "NEXT",
-    "PROXY",
-    "RENEWAL",
-    "REVOKED",
-    "STANDBY_BROKERS",
-    "install_staged_identity",
-    "make_identity_folder",
-    "remove_file",
-    "replace_file",
-]
-
 KEY = "key.pem"
 CERTIFICATE = "certificate.pem"
 AUTHORITIES = "authorities.pem"

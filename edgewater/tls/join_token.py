@@ -20,8 +20,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 
 from .enrollment_messages import SECRET_BYTES, EnrollmentToken, decode_token_bytes, parse_ca_url
 
-__all__ = ["FINGERPRINT_BYTES", "JoinToken"]
-
 FINGERPRINT_BYTES = 16
 """Long enough that finding another certificate with the same prefix is infeasible."""
 CHARACTERS_MAX = 400

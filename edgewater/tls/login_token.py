@@ -11,8 +11,6 @@ from edgewater.errors import DecodeError, SettingsError
 
 from .enrollment_messages import EnrollmentToken, parse_ca_url
 
-__all__ = ["CONTROLLER_PORT", "LoginToken"]
-
 CONTROLLER_PORT = 8444
 
 

@@ -24,8 +24,6 @@ from edgewater.tls.handshake_errors import explain_tls_error, is_unexplained_ref
 from edgewater.tls.http_proxy import HttpProxy, open_connection
 from edgewater.tls.sockets import start_tls
 
-__all__ = ["BasePahoClient", "PacketFedPahoClient", "TruncatingPahoClient"]
-
 _READ_BYTES = 64 * KIB
 _RUN_READ_BYTES = 256 * KIB
 """A server reads this much at once, because long runs cost less for each message."""

@@ -31,8 +31,6 @@ from .certificate_names import AUTHORITY_PREFIX, BUILT_IN_SERVICES, CA_SERVICE, 
 from .handshake_errors import ServerRefusedError
 from .identity_files import ALLOWED_SERVERS, REVOKED
 
-__all__ = ["ServerCheck", "create_anonymous_context"]
-
 RECHECK_INTERVAL_S = 1.0
 
 _EXACT_SERVICES = (CA_SERVICE, CONTROLLER_SERVICE)

@@ -15,8 +15,6 @@ from edgewater.errors import SettingsError
 from edgewater.tls.handshake_errors import explain_tls_error
 from edgewater.tls.identity import client_context, server_context
 
-__all__ = ["common_name", "get_service_context", "verify_server_identity"]
-
 _last_good_contexts: dict[tuple[str, str], ssl.SSLContext] = {}
 """The last good context of each identity folder and service."""
 

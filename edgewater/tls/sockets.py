@@ -5,8 +5,6 @@ from __future__ import annotations
 import socket
 import ssl
 
-__all__ = ["start_tls"]
-
 
 def start_tls(plain: socket.socket, context: ssl.SSLContext, host: str, timeout_s: float) -> ssl.SSLSocket:
     """Perform a TLS handshake with `host` over `plain`, verifying its certificate, and return the TLS socket.

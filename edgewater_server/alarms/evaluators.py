@@ -35,8 +35,6 @@ from .self_monitoring.built_in_rules import DISCONNECTED_ALARM_DELAY, BuiltInEva
 from .self_monitoring.problem_rules import ProblemEvaluator
 from .tracking.tracker import AlarmTracker
 
-__all__ = ["RuleEvaluators"]
-
 
 class RuleEvaluators:
     """The evaluators of one stack. Call `load()` and then `set_rules()` before the other methods."""

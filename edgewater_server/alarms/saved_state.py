@@ -25,8 +25,6 @@ from stream_jobs.jobs.state_store import StateEntries, StateStore
 
 from .tracking.table import get_change_time
 
-__all__ = ["SavedState", "StatefulPart", "mark_restored", "read_restore_mark"]
-
 _EXPORT_SAVE_INTERVAL_S = 60.0
 _REFUSAL_SAVE_INTERVAL_S = 5.0
 """The status reports a refused row only once it is stored, because `alarms resend` cannot find it before."""

@@ -12,8 +12,6 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.silence.ingest_status import IngestStatus, StatusSource, list_disconnected_services
 
-__all__ = ["INTERVAL_S", "StatusPoller"]
-
 INTERVAL_S = 1.0
 
 

@@ -59,8 +59,6 @@ from .folder import (
 from .journals import copy_journals, is_journal_or_outbox
 from .project import OUTSIDE_FOLDER, PROJECT_FOLDER, copy_project
 
-__all__ = ["NewBackup", "back_up", "delete_older_backups"]
-
 COPY_ATTEMPTS = 5
 _EXCLUDED_NAMES = frozenset(
     {

@@ -30,18 +30,6 @@ from edgewater_server.stack_files.manifest import MANIFEST, Manifest, read_manif
 from lake.commits import open_commits
 from lake.stores.object_store_url import is_url
 
-__all__ = [
-    "IGNORE_EVERYTHING",
-    "StackIdentity",
-    "StoredBackup",
-    "backups_in",
-    "delete_backup",
-    "is_backup",
-    "publish_backup",
-    "read_backups",
-    "working_folder",
-]
-
 IGNORE_EVERYTHING = b"# A backup has private keys, and does not belong in git.\n*\n"
 """The `.gitignore` of a backup. A restore leaves it out, because its target may be the user's own folder."""
 _NAME = re.compile(r"edgewater-\d{8}T\d{6}Z(?:-\d+)?")

@@ -22,8 +22,6 @@ from edgewater_server.stack_files.data_directory import find_lock_holder
 from stream_jobs.mappings.outbox.files import OUTBOX_FILES
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JOURNAL_SUFFIX, list_journals
 
-__all__ = ["copy_journals", "is_journal_or_outbox"]
-
 STUCK_AFTER_S = 15.0
 _POLL_INTERVAL_S = 0.25
 

@@ -34,8 +34,6 @@ from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, Version, parse_tables, read_file, read_program
 from edgewater_server.stack_files.manifest import Manifest
 
-__all__ = ["OUTSIDE_FOLDER", "PROJECT_FOLDER", "copy_project", "restore_project"]
-
 PROJECT_FOLDER = "edgewater-project"
 """The folder of a backup that has the project's files."""
 OUTSIDE_FOLDER = "edgewater-outside-project"

@@ -43,8 +43,6 @@ from .folder import IGNORE_EVERYTHING, is_backup
 from .project import OUTSIDE_FOLDER, PROJECT_FOLDER, restore_project
 from .surviving_lake import drop_stored_messages, find_surviving_lake, has_left_bucket
 
-__all__ = ["CONTROLLER_FOLDER", "Restored", "restore", "upload_lake"]
-
 CONTROLLER_FOLDER = "controller"
 _LOCK = "up.lock"
 _FINISHED = "run/restore.finished"

@@ -29,8 +29,6 @@ from stream_jobs.cluster.lake_digests import DIGESTS_POSITION
 from stream_jobs.jobs.job import DEFAULT_JOB
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
-__all__ = ["drop_stored_messages", "find_surviving_lake", "has_left_bucket"]
-
 _PROBE_RETRY_S = 3.0
 _FIRST_HOST_PRODUCER = re.compile(r"mapping\.[^.]+\.\d+")
 """The producer names of a further host also have the name of that host."""

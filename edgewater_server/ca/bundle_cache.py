@@ -38,8 +38,6 @@ from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.system.processes.own_command import edgewater_command
 
-__all__ = ["BUNDLES", "Bundle", "BundleCache", "BundleRequest"]
-
 BUNDLES = "bundles"
 """The cache's folder, inside that of the CA."""
 FAILURE_KEPT_S = 10.0

@@ -22,8 +22,6 @@ from edgewater.tls.identity_files import CERTIFICATE
 from .database import BUSY_TIMEOUT_S, DATABASE, describe_empty_database
 from .sensor_passwords import PASSWORDS
 
-__all__ = ["discard_unused_empty_ca", "needs_creation", "staging_new_ca"]
-
 _SIGNS_OF_USE = (f"*/{CERTIFICATE}", f"identities/*/{CERTIFICATE}", f"ca/{PASSWORDS}")
 """A stack issues certificates to its own servers before any device can reach its CA."""
 

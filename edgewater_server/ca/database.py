@@ -26,8 +26,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 from .rotation import CertificateRecord
 from .settings import TOKEN_LIFE_MAX_S
 
-__all__ = ["DATABASE", "CaDatabase", "HostRecord", "describe_empty_database", "read_machine_names"]
-
 DATABASE = "authority.sqlite"
 BUSY_TIMEOUT_S = 10.0
 _VERSION = 1

@@ -22,8 +22,6 @@ from .database import CaDatabase
 from .subject_names import check_host
 from .x509 import parse_certificate
 
-__all__ = ["GIVEN_HOSTS_MAX", "list_given_hosts", "record_given_host"]
-
 GIVEN_HOSTS_MAX = 32
 
 log = logging.getLogger("edgewater.ca")

@@ -24,8 +24,6 @@ from .local_certificates import CertificateFolders
 from .sensor_passwords import PASSWORDS
 from .subject_names import SERVICE_PREFIX
 
-__all__ = ["collect_shared_files", "combine_digests", "list_hosts", "publish_hosts"]
-
 _FIRST_HOST_SERVICES = (BRIDGE_SERVICE, GATEWAY_SERVICE, CONTROLLER_SERVICE)
 
 

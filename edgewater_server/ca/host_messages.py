@@ -19,24 +19,6 @@ from edgewater.errors import StopError
 from edgewater.tls.certificate_names import GATEWAY_SERVICE, MQTT_SERVICE
 from stream_jobs.cluster.hosts import Host
 
-__all__ = [
-    "BRIDGE_SERVICE",
-    "HOST_LIST",
-    "HOST_SERVICES",
-    "JOIN_PATH",
-    "MACHINES",
-    "SYNC_BYTES_MAX",
-    "SYNC_PATH",
-    "HostRetiredError",
-    "JoinGrant",
-    "JoinRequest",
-    "ServiceKey",
-    "SyncRequest",
-    "SyncResponse",
-    "hash_hosts",
-    "hash_text",
-]
-
 JOIN_PATH = "/host/join"
 SYNC_PATH = "/host/sync"
 SYNC_BYTES_MAX = 128 * 1024

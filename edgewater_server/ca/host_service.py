@@ -35,8 +35,6 @@ from .host_messages import (
 )
 from .x509 import PresentedCertificate, extract_request_key, parse_certificate, parse_pem_certificate
 
-__all__ = ["check_vacancy", "join_host", "sync_host"]
-
 FURTHER_HOSTS_MAX = 15
 
 log = logging.getLogger("edgewater.ca")

@@ -66,8 +66,6 @@ from .readmission import readmit
 from .server_certificate import CaServerCertificate
 from .settings import CaSettings
 
-__all__ = ["CaServer"]
-
 _HEADER_BYTES_MAX = 16 * 1024
 _BUNDLE_TIMEOUT_S = 300.0
 _TokenRequest = TypeVar("_TokenRequest", EnrollRequest, BundleRequest, JoinRequest)

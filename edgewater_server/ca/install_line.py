@@ -18,8 +18,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.join_token import JoinToken
 
-__all__ = ["ACCEPT_OPTIONS", "BOOTSTRAP_PATH", "format_install_line", "introduce_install_line", "read_bootstrap"]
-
 BOOTSTRAP_PATH = "/install.py"
 ACCEPT_OPTIONS = ("--accept-deployments", "--accept-upgrades")
 

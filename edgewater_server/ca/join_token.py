@@ -19,14 +19,6 @@ from .install_line import ACCEPT_OPTIONS, format_install_line
 from .public_address import describe_private_address, find_broker
 from .subject_names import is_device
 
-__all__ = [
-    "JOIN_TOKEN_LIFE_S",
-    "JoinCommands",
-    "create_join_commands",
-    "format_device_install_line",
-    "format_replacement_command",
-]
-
 JOIN_TOKEN_LIFE_S = 24 * 3600
 _EXAMPLE_FILE = "boiler.py"
 

@@ -36,8 +36,6 @@ from .authority import CertificateAuthority, validate_hosts
 from .subject_names import check_subject_name
 from .x509 import derive_public_key, generate_key
 
-__all__ = ["CERTIFICATE_LIFE_S", "CertificateFolders"]
-
 CERTIFICATE_LIFE_S = 90 * 24 * 3600
 
 RELOAD_TIMEOUT_S = 30.0

@@ -16,8 +16,6 @@ from .database import CaDatabase
 from .subject_names import check_host
 from .x509 import parse_certificate
 
-__all__ = ["describe_private_address", "find_broker"]
-
 _PRIVATE_DOMAINS = (".local", ".lan", ".internal", ".home.arpa")
 
 

@@ -8,8 +8,6 @@ last failure is oldest is evicted first.
 
 from __future__ import annotations
 
-__all__ = ["FailureRateLimiter"]
-
 WINDOW_S = 60.0
 ADDRESSES_MAX = 10_000
 

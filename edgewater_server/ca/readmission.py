@@ -30,8 +30,6 @@ from .authority import CertificateAuthority
 from .subject_names import is_device
 from .x509 import PresentedCertificate, is_signed_with, parse_certificate
 
-__all__ = ["readmit"]
-
 _registry_lock = threading.Lock()
 """Keeps a returning fleet from opening the lake many times at once."""
 

@@ -13,8 +13,6 @@ from .host_list import list_hosts
 from .rotation import RotationStep, next_step
 from .sensor_passwords import PASSWORDS, read_sensors
 
-__all__ = ["ROTATION_MESSAGES", "describe_ca", "format_ca_description"]
-
 ROTATION_MESSAGES = {
     RotationStep.ANNOUNCE: "there is a second CA; everybody learns to trust both, certificates come from the first.\n"
     "Reload servers whose folders have no --reload command. Next, in a day: edgewater ca rotate",

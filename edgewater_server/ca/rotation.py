@@ -16,15 +16,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = [
-    "CertificateRecord",
-    "RotationStep",
-    "certificates_in_use",
-    "is_renewal_due",
-    "names_blocking_step",
-    "next_step",
-]
-
 RENEWAL_FRACTION = 2 / 3
 """The fraction of its lifetime after which a certificate is renewed. The rest allows for an offline CA or device."""
 

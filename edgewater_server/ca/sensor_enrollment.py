@@ -12,8 +12,6 @@ from edgewater.tls.identity_files import AUTHORITIES
 from .authority import CertificateAuthority
 from .sensor_passwords import PASSWORDS, add_sensor
 
-__all__ = ["enroll_sensor"]
-
 
 def enroll_sensor(authority: CertificateAuthority, name: str, now_s: int, address: str = "") -> str:
     """Give `name` a new password, replacing any earlier one, and return the text to print, which contains it.

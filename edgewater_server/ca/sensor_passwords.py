@@ -32,16 +32,6 @@ from edgewater_server.password_files import (
     write_password_file,
 )
 
-__all__ = [
-    "PASSWORDS",
-    "PasswordHashes",
-    "add_sensor",
-    "read_sensors",
-    "remove_sensor",
-    "render_mosquitto_passwords",
-    "verify_sensor_password",
-]
-
 PASSWORDS = "passwords"
 """The name of the password file in the CA's folder."""
 USERS_MAX = 10_000

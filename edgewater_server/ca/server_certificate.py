@@ -22,8 +22,6 @@ from .given_hosts import list_given_hosts, record_given_host
 from .rotation import RENEWAL_FRACTION
 from .x509 import derive_public_key, generate_key
 
-__all__ = ["CaServerCertificate"]
-
 CHECK_INTERVAL_S = 0.5
 LIFE_S = 30 * 24 * 3600
 

@@ -33,8 +33,6 @@ from .server_certificate import CaServerCertificate
 from .settings import CaSettings
 from .subject_names import check_host
 
-__all__ = ["run"]
-
 REFRESH_INTERVAL_S = 60.0
 CLEANUP_INTERVAL_S = 3600.0
 _STATUS_INTERVAL_S = 0.5

@@ -12,8 +12,6 @@ from .creation import discard_unused_empty_ca, needs_creation
 from .host_list import publish_hosts
 from .local_certificates import CERTIFICATE_LIFE_S
 
-__all__ = ["open_stack_ca"]
-
 log = logging.getLogger("edgewater.ca")
 
 

@@ -14,16 +14,6 @@ from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CA_SERVICE, HOST_PREFIX, USER_PREFIX, is_host, is_user
 from stream_jobs.cluster.hosts import FIRST_HOST
 
-__all__ = [
-    "NAME_CHARACTERS_MAX",
-    "SERVICE_PREFIX",
-    "check_host",
-    "check_host_name",
-    "check_subject_name",
-    "is_device",
-    "is_service",
-]
-
 NAME_CHARACTERS_MAX = 64
 HOSTS_MAX = 50
 SERVICE_PREFIX = "service:"

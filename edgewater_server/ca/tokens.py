@@ -10,8 +10,6 @@ from edgewater.system.clock import format_utc_minute
 
 from .settings import TOKEN_LIFE_MAX_S
 
-__all__ = ["ANY_DEVICE", "CLOCK_TOLERANCE_S", "TokenRecord", "check_token_date", "get_latest_token_end", "hash_secret"]
-
 ANY_DEVICE = "*"
 """The name of a token that any device can use. Each device supplies its own name."""
 CLOCK_TOLERANCE_S = 2 * 24 * 3600

@@ -36,23 +36,6 @@ from edgewater.system.clock import format_utc_minute
 from edgewater.tls.certificate import parse_certificate_info
 from edgewater.tls.certificate_names import AUTHORITY_PREFIX, VERIFIED_BY_DEVICES
 
-__all__ = [
-    "NAME_CHARACTERS_MAX",
-    "CertificateSigner",
-    "IssuedCertificate",
-    "PresentedCertificate",
-    "create_signing_request",
-    "derive_public_key",
-    "extract_request_key",
-    "generate_ca",
-    "generate_key",
-    "is_signed_with",
-    "is_valid_from_1970",
-    "parse_certificate",
-    "parse_pem_certificate",
-    "read_revocation_list_date",
-]
-
 NAME_CHARACTERS_MAX = 64
 _BACKDATED_S_MAX = 300
 """Certificates are backdated by up to this much, because a new device's clock may be behind."""

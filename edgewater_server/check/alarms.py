@@ -38,8 +38,6 @@ from .unworkable_rules import (
     describe_unworkable_rules,
 )
 
-__all__ = ["check_alarms"]
-
 
 def check_alarms(
     file: Path, directory: Path, lake: str | None, job_tables: Collection[str], outline: ProjectOutline | None = None

@@ -11,8 +11,6 @@ from edgewater_server.alarms.definition.call_receiver import CallReceiver
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import FIELD
 
-__all__ = ["describe_competing_calls"]
-
 
 def describe_competing_calls(file: Path, rules: AlarmConfig) -> list[str]:
     """Return a warning for each function whose `start` or `end` can differ between alarms that are open together."""

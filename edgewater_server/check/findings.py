@@ -10,8 +10,6 @@ import msgspec
 
 from edgewater.errors import EdgewaterError
 
-__all__ = ["Findings"]
-
 
 class Findings(msgspec.Struct):
     """Messages, which start with `file:line` where that is known, and the names of what has loaded."""

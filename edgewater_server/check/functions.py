@@ -12,8 +12,6 @@ from edgewater_server.stack.settings_check import add_location
 from .findings import Findings
 from .isolation import run_isolated
 
-__all__ = ["check_functions"]
-
 
 class _CheckedAgent(msgspec.Struct):
     """The result of `edge_agent/cli/project_check.py`."""

@@ -23,8 +23,6 @@ import msgspec
 from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["run_isolated"]
-
 T = TypeVar("T")
 
 TIMEOUT_S = 60.0

@@ -30,8 +30,6 @@ from stream_jobs.worker.reporting.job_names import list_batch_step_inputs, list_
 from .findings import Findings
 from .isolation import run_isolated
 
-__all__ = ["CheckedJobs", "check_job", "check_jobs"]
-
 
 @dataclass(slots=True)
 class CheckedJobs:

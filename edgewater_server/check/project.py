@@ -36,8 +36,6 @@ from .jobs import CheckedJobs, check_jobs
 from .project_tables import ProjectOutline, ProjectTables
 from .settings import CheckedSettings, check_settings
 
-__all__ = ["check_project"]
-
 
 def check_project(options: UpOptions) -> Findings:
     """Return everything that is wrong with what `up` would load with these options."""

@@ -26,8 +26,6 @@ from lake.views.all_readings_view import READINGS_ALL
 from lake.views.latest_view import LATEST
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = ["ProjectOutline", "ProjectTables"]
-
 _TIMEOUT_S = 10.0
 _FIXED_VIEWS = (LATEST, HOURS, READINGS_ALL)
 """The other built-in views get a column for each reading or label."""

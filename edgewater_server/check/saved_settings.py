@@ -14,8 +14,6 @@ from edgewater.system.error_messages import make_printable
 
 from .settings import check_settings
 
-__all__ = ["check_file"]
-
 
 def check_file(file: Path, host: str = "") -> None:
     """Raise an EdgewaterError for the first error in `file`. `host` is the `--host` of `up`."""

@@ -36,8 +36,6 @@ from stream_jobs.worker.settings import WorkerSettings
 
 from .findings import Findings
 
-__all__ = ["CheckedSettings", "check_settings"]
-
 
 @dataclass(slots=True)
 class CheckedSettings:

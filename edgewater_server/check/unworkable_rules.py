@@ -18,13 +18,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .project_tables import ProjectTables
 
-__all__ = [
-    "describe_misspelled_calls",
-    "describe_pattern_confirmations",
-    "describe_unworkable_exports",
-    "describe_unworkable_rules",
-]
-
 _SERIAL_PART = re.compile(r"\d+|[_.-][a-zA-Z]$")
 """What tells `relay1` from `relay2`, or `valve_a` from `valve_b`."""
 

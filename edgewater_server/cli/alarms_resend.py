@@ -17,8 +17,6 @@ from edgewater_server.alarms.exports.refusals import clear_refusals, count_expor
 from edgewater_server.status.reader import open_stack_lake
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["resend_rows"]
-
 
 def resend_rows(arguments: argparse.Namespace) -> int:
     """Have the rows that a receiver has refused sent again, or give them up."""

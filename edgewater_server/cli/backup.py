@@ -13,8 +13,6 @@ from edgewater.system.error_messages import make_printable
 from edgewater.text.plurals import count_of
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
-__all__ = ["add_backup_command", "add_restore_command"]
-
 _BACKUP_EXAMPLES = """\
 examples:
   edgewater backup /mnt/usb

@@ -21,8 +21,6 @@ from edgewater_server.mqtt_broker.settings import MqttSettings
 if TYPE_CHECKING:
     from edgewater_server.ca.sensor_passwords import PasswordHashes
 
-__all__ = ["add_kafka_commands", "add_mqtt_commands"]
-
 _CONFIG_HELP = "settings file, section [{}]"
 
 

@@ -32,8 +32,6 @@ from .ca_hosts import enroll_host, report_outdated_hosts, retire_host
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
 
-__all__ = ["add_ca_commands", "add_enroll_command"]
-
 DIRECTORY_DEFAULT = Path("edgewater-ca")
 STACK_CA_DIRECTORY = Path("edgewater-data") / "ca"
 """The CA that `edgewater up --host` creates. It is the default if DIRECTORY_DEFAULT does not exist."""

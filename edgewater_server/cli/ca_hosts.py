@@ -20,8 +20,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST
 if TYPE_CHECKING:
     from edgewater_server.ca.authority import CertificateAuthority
 
-__all__ = ["enroll_host", "report_outdated_hosts", "retire_host"]
-
 _LINE_LIFE_MAX_S = 3600
 _FETCH_TIMEOUT_S = 15.0
 """Longer than the interval at which the hosts fetch."""

@@ -16,8 +16,6 @@ from .up import add_up_command
 if TYPE_CHECKING:
     from edgewater_server.check.findings import Findings
 
-__all__ = ["add_check_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater check

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from edgewater.protocol.shard_tables import ShardTable
     from stream_jobs.kafka_client.health import PartitionState
 
-__all__ = ["add_cluster_commands", "fetch_cluster_status", "print_cluster_report"]
-
 _TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, LOG_SHARDS)
 _TIMEOUT_S = 10.0
 _RETRY_DELAY_S = 0.2

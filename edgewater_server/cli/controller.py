@@ -14,8 +14,6 @@ from edgewater.settings.project import DATA_DIRECTORY
 from edgewater_server.controller.settings import ControllerSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 
-__all__ = ["add_controller_commands"]
-
 _EXAMPLES = """\
 examples:
   edgewater controller run --identity controller --mqtt mqtts://a,mqtts://b --lake /srv/lake --host 0.0.0.0

@@ -18,18 +18,6 @@ from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 if TYPE_CHECKING:
     from edgewater_server.controller.client import ControllerClient
 
-__all__ = [
-    "add_dir_option",
-    "add_json_option",
-    "add_rollout_options",
-    "add_subcommand",
-    "connect",
-    "get_rollout_options",
-    "print_json",
-    "print_line",
-    "print_rows",
-]
-
 
 def add_subcommand(
     commands: Any, name: str, run: Callable[[argparse.Namespace], int], summary: str, examples: str, named: bool = True

@@ -20,8 +20,6 @@ from edgewater_server.status.reader import open_stack_lake
 if TYPE_CHECKING:
     from edgewater_server.alarms.controls.views import ControlView
 
-__all__ = ["add_controls_command"]
-
 _SET_EXAMPLES = """\
   edgewater controls set pump on
   edgewater controls set heating radiator-2 21.5

@@ -13,8 +13,6 @@ from edgewater_server.cli.device_registry import add_subcommand
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.reader import open_stack_lake
 
-__all__ = ["add_dashboards_commands"]
-
 FOLDER_DEFAULT = Path("dashboards")
 
 

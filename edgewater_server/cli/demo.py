@@ -9,8 +9,6 @@ from edgewater.cli.parser import make_duration_type
 from edgewater.install_advice import advise_install
 from edgewater.system.processes.stop_signals import interrupt_on_stop_signals
 
-__all__ = ["add_demo_command"]
-
 
 def add_demo_command(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater demo` to its parser."""

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from edgewater_server.releases.build import Release
     from edgewater_server.releases.bundles import Bundle
 
-__all__ = ["add_deploy_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater deploy boiler.py --to site=north

@@ -31,8 +31,6 @@ from .controller_options import (
 if TYPE_CHECKING:
     from edgewater_server.controller.client import ControllerClient
 
-__all__ = ["add_config_commands", "add_secrets_commands", "check_stored_values", "print_warnings"]
-
 _SECRET_BYTES_MAX = 32 * 1024
 
 

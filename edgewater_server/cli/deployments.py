@@ -24,8 +24,6 @@ from .controller_options import (
 if TYPE_CHECKING:
     from edgewater_server.controller.api_types import DeploymentStatus, DeviceDeployment, RolloutStatus
 
-__all__ = ["add_deployments_commands"]
-
 _ALIKE_SHOWN_MAX = 10
 """If more devices than this run the same revision without a problem, they share a line."""
 

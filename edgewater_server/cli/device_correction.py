@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_correction_command"]
-
 _NUMBER = r"(\d{1,20}(\.\d{0,20})?|\.\d{1,20})([eE][+-]?\d{1,2})?"
 _SCALE = re.compile(rf"[+-]?{_NUMBER}(/{_NUMBER})?")
 _REASONS_TO_STAY = {

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from edgewater_server.status.report_types import DeviceStats
     from lake.commits import Commits
 
-__all__ = ["add_lifecycle_commands", "collect_live_devices"]
-
 
 def add_lifecycle_commands(commands: Any) -> None:
     """Add `replace` and `remove` to the subcommands of `edgewater devices`."""

@@ -25,18 +25,6 @@ if TYPE_CHECKING:
     from lake.devices.period_deletion import DevicePeriod
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "NAMES_SHOWN",
-    "add_period_arguments",
-    "describe_selection",
-    "has_conditions",
-    "parse_bounds",
-    "print_counts",
-    "print_largest_counts",
-    "resolve_devices",
-    "suggest_device",
-]
-
 NAMES_SHOWN = 10
 
 

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.devices.registry import RegistryEntry
 
-__all__ = ["add_registry_commands", "add_subcommand", "check_devices_exist"]
-
 FILE_BYTES_MAX = 64 * MIB
 _FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet treats a cell that starts with one of these as a formula. A leading apostrophe prevents that."""

@@ -14,8 +14,6 @@ from lake.devices.selector import parse_selector
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["list_connected_devices", "select_devices"]
-
 
 def select_devices(directory: Path, snapshot: InternalSnapshot, words: Sequence[str]) -> list[str]:
     """Return the selected devices that are registered, have rows or have connected. Raise RejectError if none is."""

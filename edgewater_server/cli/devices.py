@@ -29,8 +29,6 @@ from lake.devices.selector import SELECTOR_HELP, parse_selector
 if TYPE_CHECKING:
     from edgewater_server.device_list import ListedDevice
 
-__all__ = ["add_devices_command"]
-
 DEVICES_SHOWN = 200
 _NAMES_SHOWN = 3
 _JSON_HELP = "print one JSON object per line"

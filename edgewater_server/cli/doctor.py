@@ -21,8 +21,6 @@ from edgewater_server.status.report_types import WarningEntry
 if TYPE_CHECKING:
     from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = ["add_doctor_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater doctor

@@ -19,15 +19,6 @@ from edgewater.text.escaping import escape_text
 from edgewater_server.gateway.settings import GatewaySettings
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
-__all__ = [
-    "add_gateway_command",
-    "add_gateway_options",
-    "add_support_command",
-    "add_trace_command",
-    "fetch_from_gateway",
-    "format_local_time",
-]
-
 _ROWS_SHOWN = 20
 _TIMEOUT_S = 30
 

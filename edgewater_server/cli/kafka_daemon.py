@@ -36,8 +36,6 @@ from edgewater_server.stack_files.data_directory import create_directory, find_l
 from edgewater_server.status.kafka_report_types import ClusterReport
 from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = ["print_cluster_status", "read_cluster_status", "start_cluster", "stop_cluster"]
-
 DOWN_TIMEOUT_S = 40.0
 KILL_TIMEOUT_S = 10.0
 STARTUP_ALLOWANCE_S = 30.0

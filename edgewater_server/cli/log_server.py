@@ -10,8 +10,6 @@ from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import log_to_stderr
 from edgewater_server.log_server.settings import LogSettings
 
-__all__ = ["add_log_commands", "add_run_options"]
-
 
 def add_run_options(parser: argparse.ArgumentParser) -> None:
     """Add `--config` and an option for each setting, and set the command's handler."""

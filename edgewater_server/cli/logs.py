@@ -25,8 +25,6 @@ from lake.query.timestamps import is_local_time, parse_time_option
 if TYPE_CHECKING:
     from edgewater_server.status.service_logs import ServiceLogLine
 
-__all__ = ["add_logs_command"]
-
 LINES_SHOWN = 200
 _POLL_INTERVAL_S = 0.3
 _EXAMPLES = """\

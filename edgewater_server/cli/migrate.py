@@ -8,8 +8,6 @@ from edgewater.system.error_messages import make_printable
 
 from .up import add_project_options, read_up_options
 
-__all__ = ["add_migrate_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater migrate

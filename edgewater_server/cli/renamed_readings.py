@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from lake.devices.period_correction import SelectedSeries
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["describe_old_name_uses"]
-
 
 def describe_old_name_uses(
     snapshot: InternalSnapshot, selected: Sequence[SelectedSeries], new_name: str, settings_file: Path | None

@@ -12,8 +12,6 @@ from edgewater.system.error_messages import make_printable
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT, DirectoryLock
 from lake.cli.repair import add_backup_options, choose_backup, run_repair
 
-__all__ = ["add_repair_command"]
-
 _EXAMPLES = """\
 examples:
   edgewater repair

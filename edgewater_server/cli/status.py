@@ -22,8 +22,6 @@ from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.topic_source import add_cluster_options, follow_cluster, resolve_cluster
 from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = ["add_status_command"]
-
 SAMPLE_S = 1.1
 WATCH_INTERVAL_S = 2.0
 CLUSTER_SAMPLE_S = 3.0

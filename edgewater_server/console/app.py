@@ -99,8 +99,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ConsoleApp"]
-
 BODY_BYTES_MAX = 1_000_000
 ALARMS_SHOWN_S = 30 * 86_400
 _CHUNK_CHARACTERS = 1 << 16

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from edgewater.errors import RetryError
 
-__all__ = ["BusyError"]
-
 
 class BusyError(RetryError):
     """The console is busy with other requests. Limited viewers see the message, so it names no user, device or file."""

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ControlsApi", "ControlsUser"]
-
 THREADS_MAX = 4
 _BODY_BYTES_MAX = 4096
 _WAIT_STEP_S = 0.5

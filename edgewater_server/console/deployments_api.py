@@ -18,8 +18,6 @@ from edgewater.protocol.names import check_device
 from edgewater_server.controller.api_types import DeviceStatus
 from edgewater_server.controller.client import IDENTITIES, ControllerClient, find_console_client
 
-__all__ = ["change_rollout", "fetch_deployment", "fetch_deployments", "fetch_device_status"]
-
 DEVICES_SHOWN = 100
 REVISIONS_SHOWN = 20
 _STATE_ORDER = ("failed", "blocked", "inconclusive", "unknown revision", "trial", "updating", "removing", "offline")

@@ -7,8 +7,6 @@ from typing import Any
 
 from .asgi_types import Send
 
-__all__ = ["send_json"]
-
 
 async def send_json(send: Send, status: int, document: dict[str, Any], *headers: tuple[str, str]) -> None:
     body = json.dumps(document).encode()

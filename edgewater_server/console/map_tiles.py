@@ -8,8 +8,6 @@ from typing import NamedTuple
 from edgewater.errors import SettingsError
 from edgewater_server.console_settings import ConsoleSettings
 
-__all__ = ["MapTiles", "list_tile_warnings", "parse_map_tiles"]
-
 # The origin goes into a header, and a content security policy cannot name an IPv6 address.
 _URL = re.compile(r"(?P<origin>https?://[A-Za-z0-9.-]+(?::[0-9]{1,5})?)/[!-~]+")
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")

@@ -13,8 +13,6 @@ import re
 from functools import cached_property
 from pathlib import Path
 
-__all__ = ["ASSETS_PREFIX", "PAGES", "STATIC", "ConsolePages"]
-
 STATIC = Path(__file__).with_name("static")
 ASSETS_PREFIX = "/assets/"
 PAGES = {

@@ -24,8 +24,6 @@ from edgewater_server.stack_files.data_directory import check_port
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["check_postgres_port", "open_postgres_listener", "serve_postgres"]
-
 
 def check_postgres_port(host: str, port: int) -> None:
     """Raise StopError if a console cannot serve PostgreSQL's protocol at this address."""

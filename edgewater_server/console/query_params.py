@@ -6,8 +6,6 @@ from collections.abc import Mapping
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["get_number_param"]
-
 
 def get_number_param(
     params: Mapping[str, str], name: str, default: float | None = None, expected: str = "a number"

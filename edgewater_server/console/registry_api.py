@@ -22,8 +22,6 @@ from lake.views.inheritance import get_inherited_keys
 from .access.device_moves import check_registry_change
 from .unknown_readings import find_unknown_readings
 
-__all__ = ["ChangedMeanwhileError", "save_details"]
-
 _saving = threading.Lock()
 
 

@@ -22,8 +22,6 @@ from .sql.download_file import CSV_MEDIA_TYPE, Download, parse_style
 from .sql.excel_download import MEDIA_TYPE, query_to_excel
 from .sql.query_api import check_query, preview_query, query_to_csv
 
-__all__ = ["PageQuery", "SqlPage"]
-
 _DEFAULTS = Dashboard(version=1, name="SQL")
 _SORT = re.compile(r"(asc|desc):([1-9][0-9]{0,5})")
 

@@ -11,8 +11,6 @@ from lake.names.references import Kind, Reference
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.views.inheritance import is_inheritable
 
-__all__ = ["find_unknown_readings"]
-
 
 def find_unknown_readings(
     snapshot: InternalSnapshot, changes: Mapping[str, Mapping[str, str]], *, only_mistakes: bool = False

@@ -9,8 +9,6 @@ import socket
 import time
 from typing import Any
 
-__all__ = ["UNUSED_S", "WatchedListener"]
-
 UNUSED_S = 1800.0
 """This is far longer than a handshake or a panel's query can take, and than idle query processes are kept."""
 

@@ -16,8 +16,6 @@ from edgewater_server.status.reader import open_stack_lake
 
 from .registry_api import save_details
 
-__all__ = ["apply_change"]
-
 _NOTE_CHARACTERS_MAX = 1000
 
 

@@ -11,31 +11,6 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-__all__ = [
-    "MISSED_STATES",
-    "UPGRADE_OPT_IN",
-    "Change",
-    "ChangeResult",
-    "ConfigRequest",
-    "ConfigValue",
-    "Counters",
-    "DeployRequest",
-    "DeploymentStatus",
-    "DeviceDeployment",
-    "DeviceState",
-    "DeviceStatus",
-    "ErrorResponse",
-    "RemoveRequest",
-    "RevisionInfo",
-    "RollbackRequest",
-    "RolloutRequest",
-    "RolloutState",
-    "RolloutStatus",
-    "StageStatus",
-    "Target",
-    "TargetDevice",
-]
-
 RolloutState = Literal["running", "paused", "complete", "rolled back", "superseded"]
 
 UPGRADE_OPT_IN = "sudo python3 BUNDLE.pyz install --accept-deployments --accept-upgrades"

@@ -36,8 +36,6 @@ from .registry import RegistryWatcher
 from .specs import Spec
 from .targets import parse_targets
 
-__all__ = ["ControllerApp"]
-
 REQUEST_BYTES_MAX = 8 * MIB
 REGISTRY_TIMEOUT_S = 20.0
 """After this long, a request uses the last copy of the registry, so that a hanging lake cannot prevent a rollback."""

@@ -35,8 +35,6 @@ from .specs import Spec, SpecIndex
 from .targets import parse_targets
 from .views import list_targets
 
-__all__ = ["configure", "deploy", "pause", "remove", "resume", "roll_back"]
-
 _TRIAL_S = (0.1, 30 * 86_400.0)
 _KEY_CHARACTERS_MAX = 128
 _NESTING_MAX = 32

@@ -54,13 +54,6 @@ from .api_types import (
 )
 from .settings import ControllerSettings
 
-__all__ = [
-    "IDENTITIES",
-    "ControllerClient",
-    "find_console_client",
-    "find_controller",
-]
-
 IDENTITIES = "identities"
 _TIMEOUT_S = 60.0
 _Response = TypeVar("_Response")

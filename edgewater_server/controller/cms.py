@@ -7,8 +7,6 @@ ciphertext is not authenticated here; the signature of the desired state covers 
 
 from __future__ import annotations
 
-__all__ = ["KEY_DERIVATION_INFO", "encode_envelope"]
-
 # ASN.1 tags.
 _INTEGER = 0x02
 _BIT_STRING = 0x03

@@ -15,8 +15,6 @@ from lake.dead_letters.search import summarize_reason
 
 from .dead_letters import DeadLetterSummary
 
-__all__ = ["summarize_dead_letters"]
-
 _HISTORY = timedelta(days=1)
 _REASON_CHARACTERS_MAX = 250
 _NEW_LETTERS_SQL = """

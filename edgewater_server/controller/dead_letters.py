@@ -23,8 +23,6 @@ from lake.devices.registry_version import RegistryVersionReader
 
 from .reader_process import run_reader
 
-__all__ = ["DeadLetterSummary", "DeadLetterWatcher"]
-
 _READER = "edgewater_server.controller.dead_letter_reader"
 _RETRY_S = 10.0
 

@@ -18,8 +18,6 @@ import msgspec
 from edgewater.errors import LimitError
 from edgewater.protocol.deployments import AGENT_DEPLOYMENT, FAILED, DeploymentReport, Report
 
-__all__ = ["CONFIRM_S", "SETTLE_S", "Device", "DeviceTable", "StoredDevice"]
-
 _FAILURES_KEPT = 8
 SETTLE_S = 60.0
 CONFIRM_S = 10.0

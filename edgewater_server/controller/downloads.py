@@ -20,8 +20,6 @@ from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from .files import FileStore
 from .plans import DevicePlan
 
-__all__ = ["DOWNLOADS_MAX", "IDLE_S", "Downloads"]
-
 DOWNLOADS_MAX = 100
 WAITING_MAX = 250
 SMALL_FILE_BYTES = 16 * KIB

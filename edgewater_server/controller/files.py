@@ -21,8 +21,6 @@ from edgewater.protocol.releases import MANIFEST_BYTES_MAX, RELEASE_BYTES_MAX, B
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
 
-__all__ = ["UNUSED_KEPT_S", "FileStore", "check_digest"]
-
 UNUSED_KEPT_S = 86_400.0
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 _RELEASES_CACHED = 256

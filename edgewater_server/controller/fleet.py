@@ -28,8 +28,6 @@ from .signing import Signer
 from .specs import Spec
 from .store import Store
 
-__all__ = ["Fleet"]
-
 _UNKNOWN_REVISIONS_MAX = 100_000
 """A reported revision that is further ahead is not believed, so one device cannot use up the numbers."""
 

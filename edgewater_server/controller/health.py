@@ -17,8 +17,6 @@ from .fleet import Fleet
 from .revisions import Deployment
 from .views import list_device_states
 
-__all__ = ["DeploymentHealth"]
-
 _LISTED_MAX = 20
 _NAMED_MAX = 5
 _TEXT_CHARACTERS_MAX = 700

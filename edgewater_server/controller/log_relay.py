@@ -16,8 +16,6 @@ from edgewater.protocol.names import check_device
 from edgewater.tls.certificate_names import CONTROLLER_SERVICE
 from edgewater_server.gateway.client import create_connection
 
-__all__ = ["fetch_device_log"]
-
 _TIMEOUT_S = 30.0
 _LINE_ID = re.compile(r"[A-Za-z0-9_.:-]{0,100}")
 

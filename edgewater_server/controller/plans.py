@@ -28,8 +28,6 @@ from .revisions import Deployment, Revision, combine_attempts
 from .signing import CERTIFICATE_EXPIRED
 from .specs import CodeRule, Content, SpecIndex
 
-__all__ = ["Assignment", "DevicePlan", "is_changed_by_rollout", "plan_device"]
-
 
 class Assignment(NamedTuple):
     """The revision of one deployment for one device. Without `content`, the device must remove the deployment."""

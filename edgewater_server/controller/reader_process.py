@@ -14,8 +14,6 @@ from edgewater.errors import RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["run_reader"]
-
 _READ_TIMEOUT_S = 50.0
 _T = TypeVar("_T")
 

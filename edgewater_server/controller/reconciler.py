@@ -29,8 +29,6 @@ from .downloads import Downloads
 from .fleet import Fleet
 from .plans import Assignment, DevicePlan
 
-__all__ = ["Reconciler"]
-
 _RESEND_S = 2.0
 """The same state is not sent more often than this, so a device that refuses it causes no loop."""
 _ADVANCE_S = 5.0

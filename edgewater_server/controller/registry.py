@@ -22,8 +22,6 @@ from lake.devices.registry_version import RegistryVersionReader
 
 from .reader_process import run_reader
 
-__all__ = ["Registry", "RegistryWatcher"]
-
 _RETRY_S = (2.0, 60.0)
 _REFRESHES_MAX = 16
 

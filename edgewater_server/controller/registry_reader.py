@@ -15,8 +15,6 @@ from lake.devices.tombstones import TOMBSTONES_POSITION, decode_tombstones
 
 from .registry import Registry
 
-__all__ = ["read_fleet_registry"]
-
 
 def read_fleet_registry(location: str) -> Registry:
     """Return the registry of the lake at `location`, with the devices that have only sent rows.

@@ -18,8 +18,6 @@ from .devices import Device
 from .revisions import Deployment
 from .specs import CODE_ORIGIN, SpecIndex
 
-__all__ = ["explain_left_alone"]
-
 _KEYS_SHOWN = 5
 _OVERWRITE = "deploy to it with --overwrite"
 

@@ -23,8 +23,6 @@ from edgewater.protocol.deployments import DeploymentReport, TrialOptions
 from .rollout import Rollout
 from .specs import Spec, SpecIndex
 
-__all__ = ["SPECS_KEPT", "Deployment", "Revision", "combine_attempts", "start_rollout"]
-
 SPECS_KEPT = 20
 _ATTEMPT_BITS = 16
 

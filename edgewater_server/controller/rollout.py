@@ -28,8 +28,6 @@ from edgewater.protocol.deployments import (
 )
 from edgewater.text.plurals import count_of
 
-__all__ = ["DeviceProgress", "Rollout", "Stage", "StageMember", "list_devices"]
-
 _OFFLINE_WINDOWS = 5
 _OFFLINE_MIN_S = 120.0
 _STALLED_S = 1800.0

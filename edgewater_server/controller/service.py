@@ -41,8 +41,6 @@ from .settings import ControllerSettings
 from .signing import Signer
 from .store import Store
 
-__all__ = ["run_controller"]
-
 _SHUTDOWN_TIMEOUT_S = 3
 _TICK_S = 0.25
 _STATUS_INTERVAL_S = 1.0

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting
 
-__all__ = ["DEVICES_MAX", "PORT", "ControllerSettings"]
-
 PORT = 8444
 DEVICES_MAX = 20_000
 

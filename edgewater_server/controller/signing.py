@@ -27,8 +27,6 @@ from edgewater.tls.identity import AUTHORITIES, CERTIFICATE, KEY, REVOKED, ident
 
 from .cms import KEY_DERIVATION_INFO, encode_envelope
 
-__all__ = ["CERTIFICATE_EXPIRED", "Signer"]
-
 CERTIFICATE_EXPIRED = "its certificate has expired"
 _REVOCATION_LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 _INVALID = (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion)

@@ -21,8 +21,6 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.releases import Blob
 from lake.devices.selector import ALL, Selector
 
-__all__ = ["CODE_ORIGIN", "CodeRule", "Content", "Spec", "SpecIndex", "ValueRule"]
-
 CODE_ORIGIN = ""
 """The key of the code among the origins. No value can have it."""
 

@@ -29,8 +29,6 @@ from .devices import StoredDevice
 from .files import FileStore
 from .revisions import Revision
 
-__all__ = ["DATABASE", "Store", "mark_restored"]
-
 DATABASE = "controller.sqlite"
 _RESTORED = "restored"
 _VERSION = 1

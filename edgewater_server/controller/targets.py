@@ -8,8 +8,6 @@ from lake.devices.selector import Selector, parse_selector
 
 from .fleet import Fleet
 
-__all__ = ["parse_targets"]
-
 
 def parse_targets(fleet: Fleet, deployment: str, text: str) -> Selector:
     """Raise RejectError if `text` is invalid, or asks for children, which run no agent."""

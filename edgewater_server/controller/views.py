@@ -33,17 +33,6 @@ from .revisions import Deployment, Revision
 from .rollout import list_devices
 from .specs import Spec, SpecIndex
 
-__all__ = [
-    "describe_deployment",
-    "describe_device",
-    "describe_rollout",
-    "list_config",
-    "list_deployments",
-    "list_device_states",
-    "list_history",
-    "list_targets",
-]
-
 _STATES: dict[str, DeviceState] = {
     protocol.RUNNING: "running",
     protocol.TRIAL: "trial",

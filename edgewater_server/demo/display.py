@@ -12,8 +12,6 @@ import time
 from dataclasses import dataclass
 from typing import TextIO
 
-__all__ = ["DemoDisplay", "DemoProgress"]
-
 _PLAIN_INTERVAL_S = 5.0
 
 

@@ -8,8 +8,6 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-__all__ = ["format_next_steps"]
-
 
 def format_next_steps(purposes: Mapping[str, str], first: str = "") -> str:
     """Return a line for each `edgewater` command in `purposes`, after the shell command `first`.

@@ -37,8 +37,6 @@ from .display import DemoDisplay, DemoProgress
 from .next_steps import format_next_steps
 from .verify import LedgerComparison, compare_with_ledgers
 
-__all__ = ["Demo"]
-
 DRAIN_TIMEOUT_S = 15.0
 COMMIT_TIMEOUT_S = 60.0
 _EXIT_INTERRUPTED = 130

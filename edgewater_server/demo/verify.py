@@ -28,8 +28,6 @@ import lake
 from edgewater.protocol.columns import Column
 from edgewater.protocol.wire import Kind, decode_columns, decode_header
 
-__all__ = ["LedgerComparison", "Row", "compare_with_ledgers", "ledger_rows", "message_rows"]
-
 Row = tuple[str, int, int, int, int, str, float | str | None]
 """The device, epoch, seq, row, ts (microseconds), name and value. NaN becomes "nan", so that it equals itself."""
 

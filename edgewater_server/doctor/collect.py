@@ -52,8 +52,6 @@ from .mqtt_probe import probe_broker
 from .package_support import find_unsupported_packages, python_end_of_life
 from .tls_probe import probe_server
 
-__all__ = ["collect_security_evidence"]
-
 PORTS_MAX = 64
 _DAY_S = 86_400.0
 _SOURCE_PACKAGES = ("edgewater_server", "edge_agent", "edgewater", "lake", "stream_jobs")

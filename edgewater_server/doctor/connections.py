@@ -16,8 +16,6 @@ from .kafka_connection import check_kafka
 from .lake_connection import check_lake
 from .mqtt_connection import check_mqtt
 
-__all__ = ["FAILED", "check_connections"]
-
 FAILED = "FAIL"
 _CHECKS: Mapping[str, Callable[[Path | None], list[Finding]]] = {
     "mqtt": check_mqtt,

@@ -4,15 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = [
-    "CertificateEvidence",
-    "ConsoleEvidence",
-    "DataFolderEvidence",
-    "ProcessEvidence",
-    "SecurityEvidence",
-    "ServerPort",
-]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerPort:

@@ -19,8 +19,6 @@ from edgewater.text.doctor_findings import Finding
 from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.kafka_connection import KafkaConnection, format_unreported_warning, load_log_connection
 
-__all__ = ["check_kafka", "check_log"]
-
 _CHECK = "kafka"
 
 

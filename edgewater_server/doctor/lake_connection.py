@@ -17,8 +17,6 @@ from lake.stores.object_store_url import StoreAddress, is_url
 from lake.transaction_log.identity import has_transactions, open_storage, read_identity
 from stream_jobs.worker.settings import WorkerSettings
 
-__all__ = ["check_lake"]
-
 _DOCTOR_RETRY_S = 1.0
 _START_RETRY_S = 20.0
 """The store may be starting at the same time as the stack."""

@@ -29,8 +29,6 @@ from stream_jobs.mqtt_client.probe import MqttProbe
 from stream_jobs.mqtt_client.topic_filters import FILTER_LIMIT_ADVICE, list_topic_filters, split_shards
 from stream_jobs.shard_sets import GROUPED, parse_shards
 
-__all__ = ["check_mqtt"]
-
 _DEVICE = "edgewater-doctor"
 _THREADS = 8
 _TOPICS = {

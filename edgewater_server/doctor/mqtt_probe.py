@@ -19,8 +19,6 @@ from edgewater.system.network.mqtt_probe_session import ProbeSession
 from edgewater.tls.handshake_errors import ServerRefusedError
 from edgewater.tls.sockets import start_tls
 
-__all__ = ["probe_broker"]
-
 RESPONSE_TIMEOUT_S = 3.0
 _ECHO_TIMEOUT_S = 1.0
 """A message that has not come back after this long counts as withheld."""

@@ -9,8 +9,6 @@ import re
 import sys
 from importlib import metadata
 
-__all__ = ["find_unsupported_packages", "is_within_bounds", "python_end_of_life"]
-
 PYTHON_END_OF_LIFE = {(3, 11): "2027-10", (3, 12): "2028-10", (3, 13): "2029-10", (3, 14): "2030-10"}
 """The last month with security fixes (PEP 664, 693, 719, 745)."""
 _REQUIREMENT = re.compile(r"([A-Za-z0-9_.-]+)(?:\[[^\]]*\])?\s*([^;]*)")

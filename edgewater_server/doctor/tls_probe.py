@@ -16,8 +16,6 @@ from edgewater.tls.sockets import start_tls
 from .evidence import ServerPort
 from .mqtt_probe import RESPONSE_TIMEOUT_S, probe_broker
 
-__all__ = ["probe_server"]
-
 _API_VERSIONS = struct.pack(">ihhih", 10, 18, 0, 7, -1)
 """A Kafka ApiVersions request (version 0, correlation id 7, no client id): a length prefix and 10 bytes."""
 _POSTGRES_SSL_REQUEST = struct.pack(">ii", 8, 80877103)

@@ -43,8 +43,6 @@ from .call_rules import LOCAL, CallRule, find_call_rule
 from .router import CallRequest, CallRouter
 from .sites import SiteDirectory
 
-__all__ = ["GatewayApp"]
-
 HISTORY_MAX = 10_000
 _Message = dict[str, Any]
 _ROUTE = re.compile(r"((?:/d/([^/]+)|/site/([^/]+))?/f/([^/]+))(/.*)?")

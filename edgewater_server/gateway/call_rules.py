@@ -13,16 +13,6 @@ from edgewater.settings.error_collection import skip_on_error
 from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 
-__all__ = [
-    "CALL_RULE_KEYS",
-    "LOCAL",
-    "CallRule",
-    "find_call_rule",
-    "matches_any_pattern",
-    "parse_call_rules",
-    "read_call_rules",
-]
-
 LOCAL = "@local"
 """The caller's name when the gateway runs without TLS. No certificate can have this name."""
 

@@ -11,8 +11,6 @@ from collections import Counter, deque
 
 from edgewater.system.backoff import Backoff
 
-__all__ = ["CircuitBreaker"]
-
 FAILURES_MAX = 3
 RETRY_BUDGET_MAX = 10.0
 RETRIES_PER_CALL = 0.2

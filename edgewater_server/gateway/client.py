@@ -14,8 +14,6 @@ from edgewater_server.status.reader import read_status_files
 
 from .settings import GatewaySettings
 
-__all__ = ["create_connection", "find_gateway_url"]
-
 
 def find_gateway_url(directory: Path) -> str:
     """Return EDGEWATER_GATEWAY__URL, or else the URL of the gateway that runs or stands by in `directory`, or ""."""

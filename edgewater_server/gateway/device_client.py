@@ -25,8 +25,6 @@ from edgewater.protocol.call_messages import Call, Offer, Probe, Reply
 from edgewater_server.broker_pool import BrokerPool
 from stream_jobs.mqtt_client.connection import MqttConnection
 
-__all__ = ["DeviceClient", "ReceivedOffer"]
-
 DEVICES_MAX = 100_000
 FRESH_S = 0.25
 """A device whose offer is older than this is probed before a call. If the probe times out, nothing has run."""

@@ -22,8 +22,6 @@ from .call_rules import CallRule, matches_any_pattern
 from .circuit_breaker import CircuitBreaker
 from .device_client import FRESH_S, DeviceClient
 
-__all__ = ["CallRequest", "CallRouter", "DevicePool"]
-
 ATTEMPTS_MAX = 6
 FUNCTIONS_MAX = 1000
 DISCOVERY_MIN_S = 3.0

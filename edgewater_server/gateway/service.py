@@ -34,8 +34,6 @@ from .router import CallRouter
 from .settings import GatewaySettings
 from .sites import SiteDirectory
 
-__all__ = ["run_gateway"]
-
 _SHUTDOWN_TIMEOUT_S = 10
 _CONNECT_TIMEOUT_S = 10.0
 """How long the call that has started this gateway waits for a broker that neither answers nor refuses."""

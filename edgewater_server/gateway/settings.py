@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT
 from edgewater.settings.loading import setting
 
-__all__ = ["PORT", "GatewaySettings"]
-
 PORT = 8090
 
 

@@ -16,8 +16,6 @@ from edgewater.errors import EdgewaterError, quote_value
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["SiteDirectory"]
-
 _RELOAD_INTERVAL_S = 1.0
 
 log = logging.getLogger("edgewater.gateway")

@@ -8,8 +8,6 @@ from edgewater.errors import RejectError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["DeviceTraceback", "parse_tracebacks"]
-
 
 class DeviceTraceback(msgspec.Struct, frozen=True):
     """An error of a function: when it first occurred by the device's clock, its line in the log, and its traceback."""

@@ -26,8 +26,6 @@ from edgewater.tls.enrollment_messages import (
 from edgewater.tls.server_check import ServerCheck
 from edgewater_server.ca.host_messages import HostRetiredError
 
-__all__ = ["ask_ca", "create_pinned_context"]
-
 TIMEOUT_S = 10.0
 _RESPONSE_BYTES_MAX = 4 * RESPONSE_BYTES_MAX
 """Beside the revocation lists, a response can have all password hashes and the names of all devices."""

@@ -51,16 +51,6 @@ from stream_jobs.cluster.hosts import CLUSTER_FOLDER, HOSTS_FILE, Host, read_hos
 
 from .ca_client import ask_ca
 
-__all__ = [
-    "BROKER_FOLDER",
-    "HOST_FOLDER",
-    "PASSWORDS_FILE",
-    "fetch_host_files",
-    "has_all_files",
-    "read_text_or_empty",
-    "stage_key",
-]
-
 HOST_FOLDER = Path(CLUSTER_FOLDER, "host")
 BROKER_FOLDER = Path("broker")
 PASSWORDS_FILE = Path(CLUSTER_FOLDER, PASSWORDS)

@@ -20,8 +20,6 @@ from edgewater_server.ca.host_messages import HostRetiredError
 
 from .host_files import BROKER_FOLDER, PASSWORDS_FILE, fetch_host_files, has_all_files
 
-__all__ = ["SYNC_INTERVAL_S", "HostSync", "SyncStatus", "list_broker_options"]
-
 SYNC_INTERVAL_S = 10.0
 _STOP_TIMEOUT_S = 1.0
 """A request to a lost CA is not waited for. Each file is replaced atomically, so the process may end at any time."""

@@ -26,8 +26,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST, HOST_NAME_FILE, HOSTS_FILE, re
 from .ca_client import ask_ca, create_pinned_context
 from .host_files import HOST_FOLDER, fetch_host_files, has_all_files, read_text_or_empty, stage_key
 
-__all__ = ["has_used_line", "join_cluster"]
-
 
 def has_used_line(directory: Path, line: str) -> bool:
     """Return True if the data folder has joined with this line."""

@@ -19,8 +19,6 @@ from edgewater.errors import StopError
 
 from .jars import KAFKA_VERSION, cache_dir, java_version_text
 
-__all__ = ["ensure_class_archive", "java_options_to_use_archive", "java_options_to_write_archive"]
-
 _log = logging.getLogger(__name__)
 
 

@@ -21,19 +21,6 @@ from pathlib import Path
 
 from edgewater.errors import RetryError, StopError
 
-__all__ = [
-    "KAFKA_VERSION",
-    "cache_dir",
-    "class_path",
-    "fetch_jars",
-    "java_command",
-    "java_options_to_allow_native_access",
-    "java_version",
-    "java_version_text",
-    "missing_prerequisites",
-    "verify_checksums",
-]
-
 KAFKA_VERSION = "4.4.0"
 """The newest release on Maven Central at the time of pinning. A test checks that pom.xml names the same version."""
 JAVA_VERSION_MIN = 17

@@ -48,8 +48,6 @@ from .class_data_archive import ensure_class_archive, java_options_to_use_archiv
 from .jars import JAVA_VERSION_MIN, class_path, java_command, java_options_to_allow_native_access
 from .server_properties import KafkaNode, node_properties, tls_properties
 
-__all__ = ["KafkaCluster", "KafkaSettings", "run"]
-
 _log = logging.getLogger(__name__)
 _LOG4J_CONFIG = Path(__file__).with_name("log4j2.properties")
 _READY_LOG_LINE = "Kafka Server started"

@@ -10,8 +10,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["KafkaNode", "node_properties", "tls_properties"]
-
 _PRINCIPAL_MAPPING_RULES = "RULE:^CN=([^,+]+)(,.*)?$/$1/,DEFAULT"
 """The principal is the certificate's common name, including any colon. A subject not starting with CN gets no access.
 """

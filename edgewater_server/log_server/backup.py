@@ -26,8 +26,6 @@ from .recovery import recover_partition
 from .segment import list_damaged_offsets
 from .synced_offset import load_synced_offset, store_synced_offset
 
-__all__ = ["DATABASES", "copy_log"]
-
 DATABASES = ("offsets.sqlite", "catalog.sqlite")
 MAX_ATTEMPTS = 10
 _SEGMENT = re.compile(r"(\d{20})(?:\.\d+)?\.log")

@@ -22,17 +22,6 @@ from stream_jobs.kafka_compression import MissingCodecError, compress_records, d
 
 from .batches import DELETE_HORIZON, HEADER_BYTES, BatchHeader, pack_header
 
-__all__ = [
-    "FilteredBatch",
-    "Record",
-    "build_batch",
-    "build_empty_batch",
-    "count_missing_keys",
-    "filter_batch",
-    "iter_records",
-    "iter_values",
-]
-
 RECORDS_BYTES_MAX = 64 * 1024 * 1024
 _COMPRESSION = 0x07
 _LOG_APPEND_TIME = 0x08

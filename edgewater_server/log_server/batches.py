@@ -21,19 +21,6 @@ from edgewater.errors import DecodeError
 
 from .error_codes import ErrorCode, ProtocolError
 
-__all__ = [
-    "DELETE_HORIZON",
-    "HEADER_BYTES",
-    "BatchHeader",
-    "Buffer",
-    "compute_checksum",
-    "find_record_by_time",
-    "pack_header",
-    "parse_header",
-    "stamp_header",
-    "validate_batch",
-]
-
 HEADER_BYTES = 61
 _HEADER = struct.Struct(">qiibIhiqqqhii")
 _CRC_FROM = 21

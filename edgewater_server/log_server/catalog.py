@@ -25,8 +25,6 @@ from edgewater.system.crash_points import crash_point
 
 from .damage import format_repair_advice
 
-__all__ = ["CommittedOffset", "OffsetStore", "TopicCatalog", "TopicRow", "is_catalog_lost"]
-
 _PRODUCER_ID_BLOCK = 1000
 _VERSION = 2
 _OFFSETS_PAGE_BYTES = 1024

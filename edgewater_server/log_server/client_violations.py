@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = ["LOGGED_MAX", "WINDOW_S", "ViolationKind", "ViolationTracker"]
-
 WINDOW_S = 60.0
 LOGGED_MAX = 5
 

@@ -45,21 +45,6 @@ from .segment import CLEANED_SUFFIX, LogSegment
 from .segment_summary import load_summary, store_summary
 from .topic_config import TopicConfig
 
-__all__ = [
-    "CompactedSegment",
-    "CompactionCounters",
-    "CompactionDiskSpaceError",
-    "CompactionPass",
-    "CompactionStoppedError",
-    "CompactionThrottle",
-    "OffsetMap",
-    "build_offset_map",
-    "group_segments",
-    "rewrite",
-    "rewrite_as_last_batch",
-    "select_segments",
-]
-
 _WRITE_BUFFER_BYTES = 1 << 20
 _DIGEST_BYTES = 16
 

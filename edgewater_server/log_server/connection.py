@@ -40,8 +40,6 @@ from .handlers import HANDLERS, BrokerContext, BudgetedResponse, HandlerResult
 from .request_frames import FrameReader
 from .stalled_peers import StallDetector
 
-__all__ = ["KafkaConnection"]
-
 _LOG = logging.getLogger(__name__)
 FIRST_BYTES_MAX = 64 * 1024
 OTHER_BYTES_MAX = 4 * 1024 * 1024

@@ -24,8 +24,6 @@ from .memory_budget import MemoryBudget
 from .request_frames import BACKLOG_BYTES
 from .settings import LogSettings
 
-__all__ = ["CONTENDED_STALL_S", "ConnectionPool", "PooledConnection"]
-
 _LOG = logging.getLogger(__name__)
 UNVALIDATED_BUDGET_DIVISOR = 8
 CONTENDED_STALL_S = 1.0

@@ -17,16 +17,6 @@ from edgewater.errors import DecodeError
 
 from .batches import BatchHeader, compute_checksum, parse_header
 
-__all__ = [
-    "DamagedRange",
-    "IntactBatch",
-    "describe_damage",
-    "format_repair_advice",
-    "parse_intact_batch",
-    "read_segment_file",
-    "split_segment",
-]
-
 _BLOCK_BYTES = 4096
 _SIGNATURE = b"\0\0\0\0\x02"
 """The leader epoch and the format version, which are the same in every stored batch."""

@@ -10,8 +10,6 @@ from enum import IntEnum
 
 from edgewater.errors import RejectError
 
-__all__ = ["ErrorCode", "ProtocolError"]
-
 
 class ErrorCode(IntEnum):
     """The error codes that this server uses, named as in the protocol guide."""

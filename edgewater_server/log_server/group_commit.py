@@ -28,8 +28,6 @@ from edgewater.system.operating_system import sync_file_data
 
 from .partition import LogPartition, SyncJob
 
-__all__ = ["GroupCommitter", "SyncCounters", "run_sync_job"]
-
 SYNCS_AT_ONCE = 8
 Results = list[OSError | None]
 

@@ -22,8 +22,6 @@ from .consumer_group import ConsumerGroup, GroupState, JoinReply, JoinRequest, R
 from .error_codes import ErrorCode, ProtocolError
 from .settings import LogSettings
 
-__all__ = ["GroupCoordinator"]
-
 _LOG = logging.getLogger(__name__)
 GROUPS_BYTES_MAX = 64 * 1024 * 1024
 OFFSETS_RETENTION_S = 7 * 24 * 3600

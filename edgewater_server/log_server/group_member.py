@@ -9,18 +9,6 @@ from typing import NamedTuple
 
 from .error_codes import ErrorCode
 
-__all__ = [
-    "GroupMember",
-    "GroupState",
-    "JoinReply",
-    "JoinRequest",
-    "JoinedMember",
-    "Replies",
-    "SyncReply",
-    "parse_subscription",
-    "with_member_id",
-]
-
 _VERSION_BYTES = 2
 _COUNT = struct.Struct(">i")
 _SIZE = struct.Struct(">H")

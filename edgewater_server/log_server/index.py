@@ -15,8 +15,6 @@ from bisect import bisect_left, bisect_right
 
 from edgewater.errors import DecodeError
 
-__all__ = ["INDEX_INTERVAL_BYTES", "SparseIndex"]
-
 INDEX_INTERVAL_BYTES = 32 * 1024
 _NO_TIME = -1
 

@@ -43,8 +43,6 @@ from .settings import LogSettings
 from .store import LogStore, LogTopic
 from .topic_config import TopicConfig
 
-__all__ = ["LogMaintenance", "find_retention_cutoff"]
-
 _LOG = logging.getLogger(__name__)
 T = TypeVar("T")
 SUMMARY_THRESHOLD_BYTES = 256 * 1024

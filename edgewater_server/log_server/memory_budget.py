@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-__all__ = ["MemoryBudget"]
-
 
 class MemoryBudget:
     """Tracks how many of `bytes_max` bytes are in use. A release calls each of the `waiters` once and removes it."""

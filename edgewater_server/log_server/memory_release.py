@@ -13,8 +13,6 @@ from __future__ import annotations
 
 import ctypes
 
-__all__ = ["set_malloc_thresholds"]
-
 MMAP_THRESHOLD_BYTES = 4 * 1024 * 1024
 TRIM_THRESHOLD_BYTES = 16 * 1024 * 1024
 _M_TRIM_THRESHOLD = -1

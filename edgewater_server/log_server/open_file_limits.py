@@ -16,8 +16,6 @@ from edgewater.errors import StopError
 
 from .settings import LogSettings
 
-__all__ = ["RESERVED_FILES", "check_partitions", "fit_settings_to_file_limit"]
-
 RESERVED_FILES = 64
 """Descriptors reserved for databases, locks, standard streams and files that are being read or synced."""
 _CONNECTIONS_PART = 4

@@ -23,8 +23,6 @@ from edgewater.errors import DecodeError
 from .batches import BatchHeader
 from .error_codes import ErrorCode, ProtocolError
 
-__all__ = ["PRODUCERS_MAX", "AppendedBatch", "ProducerTable"]
-
 PRODUCERS_MAX = 1000
 _BATCHES_KEPT = 5
 _SEQUENCE_MODULUS = 1 << 31

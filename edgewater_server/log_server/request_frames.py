@@ -18,8 +18,6 @@ from edgewater.errors import DecodeError, quote_value
 
 from .memory_budget import MemoryBudget
 
-__all__ = ["BACKLOG_BYTES", "INITIAL_ALLOCATION_BYTES", "FrameReader"]
-
 BACKLOG_BYTES = 64 * 1024
 INITIAL_ALLOCATION_BYTES = 256 * 1024
 _LENGTH_AND_KEY = struct.Struct(">ih")

@@ -16,17 +16,6 @@ from dataclasses import dataclass
 
 from edgewater.errors import DecodeError
 
-__all__ = [
-    "ELEMENTS_MAX",
-    "TAGGED_MAX",
-    "ArrayField",
-    "RequestLayout",
-    "StringField",
-    "TaggedFields",
-    "merge_fixed_fields",
-    "validate_layout",
-]
-
 ELEMENTS_MAX = 50_000
 """Enough for a fetch of 20,000 partitions of as many topics."""
 TAGGED_MAX = 16

@@ -16,8 +16,6 @@ from edgewater.system.clock import Clock, format_utc_minute
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from lake.transaction_log.clock_jumps import ClockHistory, Uptime
 
-__all__ = ["RetentionClock"]
-
 _LOG = logging.getLogger(__name__)
 _SAVE_INTERVAL_US = 3_600_000_000
 

@@ -30,17 +30,6 @@ from .damage import DamagedRange, parse_intact_batch, read_segment_file, split_s
 from .index import SparseIndex
 from .segment_summary import SegmentSummary, load_summary
 
-__all__ = [
-    "CLEANED_SUFFIX",
-    "PREALLOCATE_BYTES",
-    "LogSegment",
-    "SegmentName",
-    "list_damaged_offsets",
-    "parse_segment_name",
-    "scan_batches",
-    "segment_path",
-]
-
 SCAN_BYTES = 1 << 20
 PREALLOCATE_BYTES = 64 * 1024
 CLEANED_SUFFIX = ".cleaned"

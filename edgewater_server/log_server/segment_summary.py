@@ -33,8 +33,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from .index import SparseIndex
 from .producers import ProducerTable
 
-__all__ = ["SUMMARY_BYTES_MAX", "SegmentSummary", "decode_summary", "encode_summary", "load_summary", "store_summary"]
-
 SUMMARY_BYTES_MAX = 64 * 1024 * 1024
 _MAGIC = b"EWSEAL01"
 _HEAD = struct.Struct("<8sqqqII")

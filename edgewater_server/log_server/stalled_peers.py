@@ -6,8 +6,6 @@ trickles single bytes is therefore stalled too.
 
 from __future__ import annotations
 
-__all__ = ["MIN_PROGRESS_BYTES", "StallDetector"]
-
 MIN_PROGRESS_BYTES = 64 * 1024
 
 

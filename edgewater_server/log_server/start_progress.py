@@ -11,8 +11,6 @@ from edgewater.status.status_file import StatusFile
 from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 
-__all__ = ["IndexingProgress"]
-
 _log = logging.getLogger(__name__)
 
 REPORT_INTERVAL_S = 2.0

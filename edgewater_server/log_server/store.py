@@ -40,8 +40,6 @@ from .producers import AppendedBatch
 from .settings import LogSettings
 from .topic_config import TopicConfig, check_configs
 
-__all__ = ["LogStore", "LogTopic", "lock_directory"]
-
 _LOG = logging.getLogger(__name__)
 _ACTIVE_SEGMENTS_DIVISOR = 4
 """Active segments cannot be deleted, so together they are limited to bytes_max divided by this number."""

@@ -18,8 +18,6 @@ from edgewater.system.files.durable_folders import sync_folder
 
 from .segment_summary import load_summary
 
-__all__ = ["SYNCED_FILE", "load_synced_offset", "store_synced_offset"]
-
 SYNCED_FILE = "synced"
 _OFFSET_BYTES = 8
 _ANY_SIZE = 1 << 62

@@ -20,8 +20,6 @@ from edgewater.tls.service_context import verify_server_identity
 from .client_violations import ViolationKind
 from .connection_pool import ConnectionPool
 
-__all__ = ["READ_BYTES", "TlsAdmission"]
-
 _LOG = logging.getLogger(__name__)
 READ_BYTES = 32 * 1024
 

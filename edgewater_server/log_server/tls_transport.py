@@ -19,8 +19,6 @@ from .client_violations import ViolationKind
 from .connection import KafkaConnection
 from .tls_admission import TlsAdmission
 
-__all__ = ["HANDSHAKE_S", "SERVICE_NAME_PREFIX", "TlsServerProtocol"]
-
 SERVICE_NAME_PREFIX = "service:"
 """The prefix of a service's common name. A device id cannot contain a colon."""
 HANDSHAKE_S = 5.0

@@ -15,8 +15,6 @@ from typing import NamedTuple
 from .error_codes import ErrorCode, ProtocolError
 from .settings import LogSettings
 
-__all__ = ["CONFIG_TYPES", "TopicConfig", "check_configs", "get_topic_defaults"]
-
 # Kafka's codes for the types of settings.
 _INT = 3
 _LONG = 5

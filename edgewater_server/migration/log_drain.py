@@ -29,8 +29,6 @@ from stream_jobs.kafka_client import LogClient
 from stream_jobs.kafka_connection import KafkaConnection
 from stream_jobs.worker.positions.removed_steps import list_jobs_without_steps
 
-__all__ = ["MovingStack", "drain_log"]
-
 STALL_TIMEOUT_S = 300.0
 _POLL_INTERVAL_S = 0.2
 

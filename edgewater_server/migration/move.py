@@ -42,8 +42,6 @@ from stream_jobs.cluster.hosts import require_first_host
 
 from .log_drain import MovingStack, drain_log
 
-__all__ = ["migrate"]
-
 
 def migrate(options: UpOptions, report: Callable[[str], None]) -> None:
     """Move what is left to move. Raise StopError if the stack runs, or a target or a job cannot be used."""

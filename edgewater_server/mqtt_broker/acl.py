@@ -36,17 +36,6 @@ from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_byte
 
 from .command_topics import COMMAND_SENDERS, CommandTopic, select_own_commands
 
-__all__ = [
-    "MAPPING_SERVICES",
-    "Access",
-    "AccessControlList",
-    "AclRule",
-    "Action",
-    "build_command_rules",
-    "build_rules",
-    "parse_grants",
-]
-
 Access = Literal["read", "write", "readwrite", "deny"]
 Action = Literal["publish to", "read", "subscribe to"]
 ANY_USER = "%u"

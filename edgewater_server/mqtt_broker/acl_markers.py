@@ -8,8 +8,6 @@ from stream_jobs.mqtt_client.rule_markers import ALLOWED_TOPIC, MAPPING_USERS, m
 
 from .acl import ANY_USER, AclRule
 
-__all__ = ["add_markers"]
-
 
 def add_markers(rules: Sequence[AclRule]) -> list[AclRule]:
     """Return `rules`, and a marker for each that lets a mapping service read topics other than Edgewater's own."""

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from .wire.incoming import Connect, Message
 
-__all__ = ["WithheldMessages", "is_mosquitto_bridge", "is_repetition"]
-
 _BURST_S = 10.0
 """For this long after connecting, a bridge may repeat a topic several times, as after an interrupted connection."""
 _BACKLOG_S = 60.0

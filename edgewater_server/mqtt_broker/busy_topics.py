@@ -6,8 +6,6 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-__all__ = ["Prefix", "TopicCount", "TopicCounter", "find_commonest_prefix"]
-
 _TOPICS_MAX = 256
 _TOPIC_CHARACTERS_MAX = 256
 """More than a report shows."""

@@ -27,18 +27,6 @@ from edgewater.system.shared_files.last_good_files import locate
 from edgewater.text.name_patterns import compile_patterns, is_pattern, make_matcher
 from stream_jobs.mappings.decoding.device_owners import list_full_names
 
-__all__ = [
-    "COMMAND_SENDERS",
-    "DEVICE_FIELD",
-    "CommandTopic",
-    "CommandTopicsFile",
-    "fill_command_topic",
-    "parse_control_device",
-    "parse_control_topic",
-    "read_command_topics",
-    "select_own_commands",
-]
-
 _log = logging.getLogger(__name__)
 
 COMMAND_SENDERS = ("service:alarms", "service/alarms", "service:gateway", "service/gateway")

@@ -17,8 +17,6 @@ from edgewater.system.clock import Clock, SystemClock
 from stream_jobs.dead_letter_quotas import DeadLetterQuotas
 from stream_jobs.service_alerts import ServiceAlertLog
 
-__all__ = ["DenialTracker"]
-
 _log = logging.getLogger(__name__)
 NAMES_MAX = 50
 TOPIC_CHARACTERS_MAX = 160

@@ -28,8 +28,6 @@ from .acl import parse_grants
 from .sensor_acl import LEVELS_BEFORE_LOGIN
 from .settings import MqttSettings
 
-__all__ = ["EnrollmentList"]
-
 _log = logging.getLogger(__name__)
 
 _REVOCATION_MARGIN_US = 1_000_000

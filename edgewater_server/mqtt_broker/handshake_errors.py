@@ -10,8 +10,6 @@ from edgewater.tls.handshake_errors import explain_tls_error
 
 from .refused_clients import RefusalKind
 
-__all__ = ["NO_TLS_ADVICE", "classify_handshake_error", "explain_client_handshake_error"]
-
 _FIX_ENROLL_AGAIN = (
     "run the line that `edgewater enroll` prints here on that client, or give it a token: `edgewater enroll NAME`"
 )

@@ -6,8 +6,6 @@ import ctypes
 
 from edgewater.limits import MIB
 
-__all__ = ["HeapTrimmer"]
-
 _BURST_BYTES = MIB
 
 

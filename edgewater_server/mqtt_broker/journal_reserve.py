@@ -13,8 +13,6 @@ from collections.abc import Iterable
 
 from .journal import decode_message
 
-__all__ = ["JournalReserve"]
-
 _RESERVE_DIVISOR = 8
 _SHARES = 64
 

@@ -17,8 +17,6 @@ from typing import cast
 from .wire.fields import PacketError
 from .wire.incoming import find_body
 
-__all__ = ["READ_BYTES", "PacketStream"]
-
 READ_BYTES = 256 * 1024
 _WRITE_BUFFER_BYTES = 256 * 1024
 _UNREAD_REPLIES_BYTES_MAX = 256 * 1024

@@ -22,8 +22,6 @@ from edgewater_server.ca.sensor_passwords import PasswordHashes, read_sensors, v
 from .acl import AclRule
 from .sensor_acl import sensor_rules
 
-__all__ = ["PasswordAuthenticator"]
-
 _log = logging.getLogger(__name__)
 FAILURES_MAX = 20
 

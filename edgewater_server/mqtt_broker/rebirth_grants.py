@@ -13,8 +13,6 @@ from edgewater.system.shared_files.last_good_files import locate
 
 from .acl import MAPPING_SERVICES, AclRule
 
-__all__ = ["RebirthGrantsFile", "build_rebirth_rules"]
-
 _log = logging.getLogger(__name__)
 
 

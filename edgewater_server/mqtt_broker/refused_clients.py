@@ -19,8 +19,6 @@ from itertools import islice
 
 from edgewater.status.brokers import RefusedClientEntry, is_warning
 
-__all__ = ["RefusalKind", "RefusedClients"]
-
 REFUSALS_MIN = 3
 LASTING_S = 10.0
 CLIENTS_MAX = 1000

@@ -24,8 +24,6 @@ from edgewater.text.plurals import count_of
 
 from .wire.incoming import Message
 
-__all__ = ["save_retained", "take_retained"]
-
 _log = logging.getLogger(__name__)
 _FILE = "mqtt.retained"
 _CHECKSUM_BYTES = 4

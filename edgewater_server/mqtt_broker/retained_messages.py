@@ -9,8 +9,6 @@ from .busy_topics import find_commonest_prefix
 from .subscriptions import has_wildcard
 from .wire.incoming import Message
 
-__all__ = ["RetainedMessages"]
-
 _OVERHEAD_BYTES = 512
 """The estimated size of a message apart from its topic, payload and properties."""
 _SWEEP_INTERVAL_S = 1.0

@@ -32,8 +32,6 @@ from .subscriptions import SubscriptionTable, combine_subscriptions, is_valid_fi
 from .wire.fields import Reason
 from .wire.incoming import Message, Subscription
 
-__all__ = ["Router"]
-
 _log = logging.getLogger(__name__)
 _FILTERS_MAX = 50_000
 _CLOCK_STEP_US_MIN = 100_000

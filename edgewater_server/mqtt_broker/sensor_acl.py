@@ -18,15 +18,6 @@ from edgewater.protocol.topic_filters import filter_covers
 from .acl import Access, AclRule, Action
 from .command_topics import CommandTopic
 
-__all__ = [
-    "LEVELS_BEFORE_LOGIN",
-    "check_sensor_name",
-    "describe_allowed_topics",
-    "describe_open_commands",
-    "is_routine_denial",
-    "sensor_rules",
-]
-
 _EDGEWATER_LEVEL = "edgewater"
 _READ_WRITE_FILTERS = ("{}/#", "shellies/{}/#", "sensors/{}/#")
 _WRITE_FILTERS = ("tele/{}/#", "stat/{}/#")

@@ -15,8 +15,6 @@ from .connection import Credentials
 from .subscriber_queues import Offer, SubscriberQueue
 from .wire.incoming import Connect
 
-__all__ = ["ServiceQueue", "choose_queue_type", "find_mapping_name"]
-
 _MAPPING_ID_PREFIX = "edgewater-mapping-"
 _BRIDGE_PREFIXES = [topic_filter.partition("+")[0] for topic_filter in shard_filters()]
 _SERVICE_PREFIXES = (*_BRIDGE_PREFIXES, REPLY_TOPIC_PREFIX, REPORTED_TOPIC_PREFIX)

@@ -25,8 +25,6 @@ from .wire.incoming import Connect, Message
 from .wire.outgoing import encode_publish
 from .wire.properties import Property
 
-__all__ = ["PACKET_IDS", "UNLIMITED", "Offer", "OutputStream", "Subscriber", "SubscriberQueue", "get_service_window"]
-
 PACKET_IDS = 65535
 _OVERFILL_FACTOR = 4
 """Retained messages, and wills for a service, cannot be slowed down, so they may fill a queue this many times."""

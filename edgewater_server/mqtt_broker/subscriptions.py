@@ -18,8 +18,6 @@ from .wire.fields import encode_varint
 from .wire.incoming import Subscription
 from .wire.properties import Property
 
-__all__ = ["Delivery", "SubscriptionTable", "combine_subscriptions", "has_wildcard", "is_valid_filter"]
-
 _FILTER_CHARACTERS_MAX = 1024
 CACHED_BYTES_MAX = 32 * MIB
 _CACHED_CHARACTERS_MAX = 512

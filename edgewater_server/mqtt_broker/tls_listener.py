@@ -26,8 +26,6 @@ from .packet_stream import READ_BYTES
 from .refused_clients import RefusalKind
 from .wire.incoming import CONNECT
 
-__all__ = ["TlsListener"]
-
 _log = logging.getLogger(__name__)
 HANDSHAKE_TIMEOUT_S = 30.0
 ALERT_FLUSH_S = 0.5

@@ -20,8 +20,6 @@ from .subscriber_queues import Subscriber
 from .subscriptions import SubscriptionTable
 from .wire.incoming import Connect, Message
 
-__all__ = ["UnreadTopics"]
-
 
 class Sender(Protocol):
     address: str

@@ -14,8 +14,6 @@ from .text_format import format_column, map_values, unwrap_column
 from .times import DAY_US, EPOCH_DAYS, INFINITE_DAYS, INFINITE_US, to_microseconds
 from .types import find_type
 
-__all__ = ["NUMERIC_NEGATIVE", "pack_column", "pack_numbers"]
-
 NUMERIC_NEGATIVE = 0x4000
 _INTEGERS = {"int2": pa.int16(), "int4": pa.int32(), "int8": pa.int64()}
 _ARRAY_CODES = {2: "h", 4: "i", 8: "q"}

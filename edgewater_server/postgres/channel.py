@@ -16,8 +16,6 @@ from collections.abc import Callable
 from .errors import PostgresError
 from .messages import PROTOCOL_VIOLATION
 
-__all__ = ["Channel", "DisconnectedError"]
-
 SEND_TIMEOUT_S = 30.0
 CHECK_INTERVAL_S = 1.0
 _BUFFER_BYTES = 65_536

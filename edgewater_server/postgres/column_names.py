@@ -10,8 +10,6 @@ from lake.tables.sql_quoting import quote_identifier
 from .nodes import get_function_name, has_star, read_spelling
 from .parameters import TYPE_ALIASES
 
-__all__ = ["name_columns"]
-
 _NO_NAME = "?column?"
 _RENAMED_BY_PARSER = ("count_star", "date_part", "quantile_", "regexp_")
 _CALL = re.compile(r'(?!not\b)(?:\w+\.)?"?(\w+)"?\s*\(')

@@ -27,8 +27,6 @@ from .session import Portal, PreparedStatement, Session
 from .statements import parse_statement, split_statements
 from .values import conform_batch, encode_rows, find_type
 
-__all__ = ["Connection"]
-
 MESSAGE_BYTES_MAX = 1_000_000
 COLUMNS_MAX = 32_767
 _ENDS_WITH_READY = (b"Q", b"S", b"F")

@@ -16,8 +16,6 @@ from .errors import PostgresError
 from .messages import frame
 from .values import encode_rows
 
-__all__ = ["CopyRequest", "encode_copy", "parse_copy"]
-
 _COPY = re.compile(r"\s*+COPY\b", re.IGNORECASE)
 _BINARY_COPY = re.compile(
     r"""\s*+ COPY \s*+ \( (?P<query>.*) \) \s*+ TO \s++ STDOUT \b \s*+ (WITH \b \s*+)?

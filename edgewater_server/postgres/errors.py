@@ -12,8 +12,6 @@ from lake.query.errors import (
     UnknownTableError,
 )
 
-__all__ = ["PostgresError", "add_sqlstate"]
-
 _CODES_BY_EXACT_CLASS: dict[type[EdgewaterError], str] = {
     UnknownTableError: "42P01",
     UnknownColumnError: "42703",

@@ -9,8 +9,6 @@ import struct
 
 from .errors import PostgresError
 
-__all__ = ["PROTOCOL_VIOLATION", "MessageReader", "encode_error", "encode_strings", "frame"]
-
 PROTOCOL_VIOLATION = "08P01"
 
 

@@ -15,22 +15,6 @@ from lake.query.syntax.syntax_tree import Node, parse_template, walk_syntax_tree
 
 from .errors import PostgresError
 
-__all__ = [
-    "build",
-    "build_nesting_error",
-    "format_failure",
-    "get_arguments",
-    "get_function_name",
-    "has_star",
-    "is_current_schema",
-    "list_operands",
-    "make_call",
-    "make_string",
-    "parse_select",
-    "read_spelling",
-    "replace_node",
-]
-
 REPEATED_NODES_MAX = 5000
 """A template may repeat an operand, so nested ones grow exponentially."""
 

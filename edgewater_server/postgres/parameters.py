@@ -24,8 +24,6 @@ from .times import DAY_US, INFINITE_DAYS, INFINITE_US
 from .tokens import tokenize
 from .types import TYPES
 
-__all__ = ["TYPE_ALIASES", "decode_parameter", "infer_parameter_types", "list_open_parameters", "make_placeholder"]
-
 PARAMETERS_MAX = 65_535
 """The protocol counts parameters in two bytes."""
 

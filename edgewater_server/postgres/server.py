@@ -39,8 +39,6 @@ if TYPE_CHECKING:
 
     from .connection import Connection
 
-__all__ = ["PostgresServer"]
-
 STARTING_MAX = 64
 STARTING_PER_ADDRESS_MAX = 32
 STARTUP_TIMEOUT_S = 10.0

@@ -26,8 +26,6 @@ from .queries import Cursor, Query
 from .session_settings import Dialect, SessionSettings, SettingChanges, get_display_name
 from .statements import Statement
 
-__all__ = ["Portal", "PreparedStatement", "Session"]
-
 PREPARED_MAX = 1000
 PREPARED_CHARACTERS_MAX = 2_000_000
 PORTALS_MAX = 16

@@ -19,8 +19,6 @@ from edgewater.text.durations import parse_duration_seconds
 
 from .errors import PostgresError
 
-__all__ = ["Dialect", "SessionSettings", "SettingChanges", "get_display_name"]
-
 SETTINGS_MAX = 100
 CHARACTERS_MAX = 1000
 

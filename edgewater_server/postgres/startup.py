@@ -19,8 +19,6 @@ from .channel import Channel
 from .errors import PostgresError
 from .messages import PROTOCOL_VIOLATION, MessageReader, encode_strings, frame
 
-__all__ = ["CancelRequest", "SignInRequest", "read_request"]
-
 STARTUP_BYTES_MAX = 10_000
 _CANCEL_REQUEST = 80877102
 _SSL_REQUEST = 80877103

@@ -16,8 +16,6 @@ from .errors import PostgresError
 from .parameters import PARAMETERS_MAX
 from .tokens import Token, tokenize
 
-__all__ = ["Statement", "parse_statement", "split_statements"]
-
 SQL_CHARACTERS_MAX = 100_000
 
 _WRITES = {

@@ -14,8 +14,6 @@ import pyarrow.compute as pc
 from .times import format_dates, format_interval, format_time, format_timestamps, to_microseconds
 from .types import find_type, get_value_type
 
-__all__ = ["format_column", "map_values", "unwrap_column"]
-
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 
 

@@ -17,18 +17,6 @@ import pyarrow.compute as pc
 from edgewater.system.zone_rules import load_zone
 from lake.output.time_texts import shift_to_zone
 
-__all__ = [
-    "DAY_US",
-    "EPOCH_DAYS",
-    "INFINITE_DAYS",
-    "INFINITE_US",
-    "format_dates",
-    "format_interval",
-    "format_time",
-    "format_timestamps",
-    "to_microseconds",
-]
-
 DAY_US = 86_400_000_000
 EPOCH_DAYS = 10_957
 """PostgreSQL counts from 2000-01-01, which is this many days after the day from which Arrow counts."""

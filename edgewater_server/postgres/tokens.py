@@ -10,8 +10,6 @@ from edgewater.errors import quote_value
 
 from .errors import PostgresError
 
-__all__ = ["Token", "tokenize"]
-
 _TOKEN = re.compile(
     r"""(?P<space>\s+|--[^\n\r]*)
     |(?P<comment>/\*)

@@ -9,8 +9,6 @@ from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
-__all__ = ["TYPES", "PostgresType", "find_type", "get_value_type"]
-
 
 @dataclass(frozen=True, slots=True)
 class PostgresType:

@@ -39,16 +39,6 @@ from edgewater.scripts.wsgi import mentions_app
 
 from .platforms import merge_platforms
 
-__all__ = [
-    "FunctionSource",
-    "NoPlatformError",
-    "Release",
-    "build_release",
-    "count_download_bytes",
-    "list_pins",
-    "read_source",
-]
-
 _PRIVATE_KEY = re.compile(rb"(?m)^-----BEGIN [A-Z ]*PRIVATE KEY-----")
 
 

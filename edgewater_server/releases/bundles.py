@@ -23,8 +23,6 @@ from edgewater.protocol.releases import (
 
 from .build import Release
 
-__all__ = ["Bundle", "read_bundle"]
-
 _FILE_NAME = "agent.pyz"
 """The name is fixed, so that a renamed bundle is the same release."""
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 from .requirements import find_ignored_pins
 
-__all__ = ["find_differences"]
-
 _DATA_FILE = re.compile(r"[^/]+\.data/data/(?!(?:share/(?:doc|man|jupyter|licenses)|etc/jupyter|man)/)(.*[^/])")
 _HEADER_FILE = re.compile(r"[^/]+\.data/headers/.*[^/]")
 _METADATA = re.compile(r"[^/]+\.dist-info/METADATA")

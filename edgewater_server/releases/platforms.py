@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.releases import Platform
 
-__all__ = ["format_marker", "get_uv_platform", "list_wheel_tags", "merge_platforms", "parse_platform"]
-
 _MACHINES = ("aarch64", "armv6l", "armv7l", "i686", "riscv64", "x86_64")
 _MACHINE_ALIASES = {"amd64": "x86_64", "arm64": "aarch64", "armv6": "armv6l", "armv7": "armv7l"}
 _UV_MACHINES = ("aarch64", "x86_64")

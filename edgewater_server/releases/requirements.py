@@ -12,8 +12,6 @@ from packaging.utils import canonicalize_name
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.releases import Platform
 
-__all__ = ["AGENT_PACKAGES", "check_python_versions", "find_ignored_pins", "list_requirements"]
-
 AGENT_PACKAGES = ("edgewater", "msgspec")
 """A function's process has imported these before it loads the file, so they are always the agent's."""
 

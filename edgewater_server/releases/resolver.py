@@ -25,8 +25,6 @@ from edgewater.system.pip_settings import build_uv_environment, list_uv_options,
 from .platforms import format_marker, get_uv_platform, list_wheel_tags
 from .requirements import AGENT_PACKAGES
 
-__all__ = ["WheelResolver"]
-
 _TIMEOUT_S = 1800
 _OUTPUT_LINES_SHOWN = 12
 _PIN = re.compile(r"^[A-Za-z0-9._-]+==[^\s;]+", re.MULTILINE)

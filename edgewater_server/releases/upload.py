@@ -7,8 +7,6 @@ from edgewater_server.controller.client import ControllerClient
 
 from .build import Release
 
-__all__ = ["upload_release"]
-
 
 def upload_release(client: ControllerClient, release: Release) -> None:
     """Upload the missing files, and the manifest last. An interrupted upload continues with the next file."""

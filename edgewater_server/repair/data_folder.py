@@ -24,8 +24,6 @@ from .log_catalog import CATALOG, read_copied_topics, rebuild_catalog
 from .message_log import LakePositions, LogRepair
 from .set_aside import SetAsideFolder
 
-__all__ = ["FolderRepair"]
-
 
 class FolderRepair:
     """One repair of the data folder `directory`, which the caller has locked."""

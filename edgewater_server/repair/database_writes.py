@@ -9,8 +9,6 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-__all__ = ["has_unfinished_writes", "read_change_counter"]
-
 _HEADER = struct.Struct(">16s8xI64xI")
 """The magic string, the file change counter, and its copy, the version-valid-for number."""
 _MAGIC = b"SQLite format 3\0"

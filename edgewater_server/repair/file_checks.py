@@ -33,8 +33,6 @@ from .database_writes import has_unfinished_writes, read_change_counter
 from .file_kinds import FILE_KINDS, FileKind, Response
 from .set_aside import SetAsideFolder
 
-__all__ = ["MISSING", "DamagedFile", "FileChecks", "check_before_start", "record_after_stop"]
-
 MISSING = "is missing"
 _CHANGED = "is damaged (it has changed, although nothing wrote to it)"
 _MALFORMED = "is damaged (its content is malformed)"

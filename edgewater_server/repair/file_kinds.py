@@ -13,8 +13,6 @@ from pathlib import Path
 from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import check_device
 
-__all__ = ["AGENT_SPOOLS", "FILE_KINDS", "FileKind", "Response", "is_sound_database"]
-
 AGENT_SPOOLS = "agent/*/spool.sqlite"
 
 

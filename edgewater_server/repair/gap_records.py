@@ -27,8 +27,6 @@ from edgewater.protocol.wire import GapReason, Header, Kind, encode_marker, enco
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["PADDING", "plan_replacements"]
-
 PADDING = encode_marker(Kind.OUT, shard=0, table_number=1)
 """Fills the other lost offsets, since workers expect a record at each. Readers ignore a marker of the first table."""
 

@@ -21,8 +21,6 @@ from edgewater_server.log_server.synced_offset import load_synced_offset
 from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC
 from stream_jobs.kafka_client.topic_checks import required_topics
 
-__all__ = ["CATALOG", "read_copied_topics", "rebuild_catalog"]
-
 CATALOG = "catalog.sqlite"
 _CHECKPOINT_RECORDS_KEPT = 200
 """Deleted records come back with their segment, and a bridge refuses to read thousands of checkpoints."""

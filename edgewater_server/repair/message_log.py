@@ -32,8 +32,6 @@ from .gap_records import PADDING, plan_replacements
 from .set_aside import SetAsideFolder
 from .stopped_partition import StoppedPartition
 
-__all__ = ["LakePositions", "LogRepair"]
-
 LakePositions = Mapping[int, Sequence[ConsumerPosition]]
 """The positions of all jobs, by partition."""
 _SavedState = Checkpoint | ConsumerPosition

@@ -11,8 +11,6 @@ from pathlib import Path
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 
-__all__ = ["SetAsideFolder"]
-
 _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 
 

@@ -22,8 +22,6 @@ from stream_jobs.kafka_client import LogRecord
 
 from .set_aside import SetAsideFolder
 
-__all__ = ["StoppedPartition"]
-
 _NO_END = 1 << 62
 
 

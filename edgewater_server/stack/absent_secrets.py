@@ -9,8 +9,6 @@ from edgewater.errors import EdgewaterError
 from edgewater.settings.secret_references import SECRET_PREFIXES, locate_secret_file, resolve_secret
 from edgewater.settings.toml_file import TomlFile
 
-__all__ = ["find_absent_secrets", "is_special_file"]
-
 _TABLES_WITH_SECRETS = ("mappings", "mail", "to", "home_assistant", "controls")
 _MESSAGE_KEYS = ("json", "text", "over", "on", "off", "send")
 """Their values are sent as they are, even if they start like a reference to a secret."""

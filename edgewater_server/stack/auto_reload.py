@@ -40,8 +40,6 @@ from .kept_versions import KeptVersions
 from .version_check import VersionCheck
 from .watched_files import SLOW_LOAD_S, JobFile, Program, Version, WatchedFile
 
-__all__ = ["AutoReloader"]
-
 POLL_INTERVAL_S = 0.5
 CHECK_TIMEOUT_S = 600.0
 RETRY_S = 5.0

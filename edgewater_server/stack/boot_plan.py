@@ -10,8 +10,6 @@ from edgewater.status.notices import Notice
 
 from .watched_files import Version
 
-__all__ = ["INGESTION", "BootPlan", "StandIn", "is_systemd_service", "list_unit_notices"]
-
 INGESTION = ("mqtt", "log", "bridge", "worker")
 """The services that rows from any device pass through. Once `up` runs, no other service can end it."""
 

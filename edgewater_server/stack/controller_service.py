@@ -21,8 +21,6 @@ from edgewater_server.stack_files.configuration import as_environment
 from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import Service, Supervisor
 
-__all__ = ["start_controller", "wait_for_controller"]
-
 _START_TIMEOUT_S = 20.0
 
 

@@ -19,8 +19,6 @@ from edgewater_server.status.disk_space import RESERVE_FILE, measure_disks
 
 from .event_labels import WARNING
 
-__all__ = ["DiskReserve"]
-
 FREE_BYTES_MIN = 10**9
 CHECK_INTERVAL_S = 60.0
 _MEGABYTE = 10**6

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 
-__all__ = ["ALERT", "WARNING", "get_event_level"]
-
 ALERT = "ALERT"
 WARNING = "warning:"
 

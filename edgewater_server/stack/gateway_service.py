@@ -20,8 +20,6 @@ from edgewater_server.stack_files.configuration import as_environment
 from edgewater_server.stack_files.data_directory import SavedPorts
 from edgewater_server.supervisor import Service
 
-__all__ = ["start_gateway"]
-
 
 def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: SavedPorts, *, is_local: bool = False) -> str:
     """Start the gateway, on the port of the last run if that is free. Return its URL, or "" if it is not installed.

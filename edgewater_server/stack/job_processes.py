@@ -18,8 +18,6 @@ from .hosts.project_follower import ProjectFollower
 from .stack import Stack
 from .watched_files import JobFile, Version
 
-__all__ = ["JobProcesses"]
-
 
 class JobProcesses(JobFile):
     """A job file whose first process is the service `worker`. The others are `<worker>+2` and so on."""

@@ -22,8 +22,6 @@ from edgewater.system.files.durable_folders import sync_folder
 
 from .watched_files import Program, Version
 
-__all__ = ["KEPT_FILE", "SETTINGS", "STAND_IN_FOLDER", "KeptVersions"]
-
 KEPT_FILE = Path("run/last-good/versions")
 STAND_IN_FOLDER = Path("run/last-good/up")
 """Has the copy of the settings that `up` itself reads while they stand in for a broken file."""

@@ -28,8 +28,6 @@ from lake.stores.object_store_url import is_url
 
 from .up_options import name_job_workers
 
-__all__ = ["LastRun", "list_parts"]
-
 _RECORD_FILE = "run/last-run"
 _FUNCTIONS = "its functions"
 _PARTS_BY_SERVICE = {"mapping": "its mappings", "alarms": "its alarms", "ca": "access for other machines (--host)"}

@@ -16,8 +16,6 @@ from edgewater.status.jobs import WorkerStatus
 from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.supervisor import SLOW_START_NOTICE_S, Supervisor
 
-__all__ = ["check_functions_loaded", "list_loaded_items", "wait_for_functions"]
-
 LOADING_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.05
 

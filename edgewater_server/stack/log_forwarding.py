@@ -16,8 +16,6 @@ from pathlib import Path
 from edgewater.status.service_environment import LOG_FORMAT_VARIABLE
 from edgewater_server.status.service_logs import ServiceLogFollower, ServiceLogLine
 
-__all__ = ["LogForwarder", "parse_records"]
-
 _HEADER = re.compile(r"(.{23}) (DEBUG|INFO|WARNING|ERROR|CRITICAL) (\S+?):? (.*)", re.DOTALL)
 _TRACEBACK = "\nTraceback (most recent call last):\n"
 _INDENT = "    "

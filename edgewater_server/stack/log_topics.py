@@ -17,8 +17,6 @@ from stream_jobs.kafka_connection import KafkaConnection
 from .event_labels import WARNING
 from .stack import Stack
 
-__all__ = ["LogTopics"]
-
 _RETRY_S = 30.0
 _TIMEOUT_MS = 5000
 _DEFAULT_PARTITIONS = -1

@@ -14,8 +14,6 @@ from edgewater.system.shared_files.last_good_files import locate
 from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.mappings.stack_journal import is_same_broker
 
-__all__ = ["MappedTopics"]
-
 _log = logging.getLogger(__name__)
 
 

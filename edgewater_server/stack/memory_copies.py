@@ -11,8 +11,6 @@ from pathlib import Path
 
 from edgewater.status.status_file import identify_folder
 
-__all__ = ["create_memory_folder", "remove_memory_folder"]
-
 _SHARED_MEMORY = Path("/dev/shm")  # noqa: S108 - for a private folder with an unguessable name
 _LINK = "last-good-in-memory"
 

@@ -20,15 +20,6 @@ from stream_jobs.worker.settings import WorkerSettings
 
 from .stack import Stack
 
-__all__ = [
-    "check_migrated",
-    "check_other_workers",
-    "find_leftover_lake",
-    "find_leftover_log",
-    "is_followed",
-    "read_topic_ids",
-]
-
 
 def find_leftover_lake(stack: Stack) -> Path | None:
     """Return the stack's lake folder if the settings name a bucket instead."""

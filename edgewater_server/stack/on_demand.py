@@ -20,8 +20,6 @@ from edgewater.system.network.listen_addresses import is_loopback
 from edgewater_server.listener import LISTENER_VARIABLE, WAIT_COMMAND_VARIABLE, open_listener
 from edgewater_server.supervisor import Service, Supervisor
 
-__all__ = ["start_on_demand"]
-
 _WAIT_FOR_CLIENT = Path(__file__).with_name("wait_for_client.py")
 
 

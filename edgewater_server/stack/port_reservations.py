@@ -15,8 +15,6 @@ from functools import partial
 from edgewater.system.network.name_claims import claim_name
 from edgewater_server.stack_files.data_directory import check_port, find_free_ports
 
-__all__ = ["PortReservations"]
-
 _LOOPBACK = "127.0.0.1"
 _INCLUDE_LOOPBACK = ("0.0.0.0", "localhost")  # noqa: S104 - compared, not bound
 

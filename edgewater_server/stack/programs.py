@@ -37,8 +37,6 @@ from .watched_files import (
     read_program,
 )
 
-__all__ = ["AgentPlan", "Programs"]
-
 DRAIN_TIMEOUT_S = 2.0
 
 

@@ -37,8 +37,6 @@ from edgewater_server.supervisor import Service
 from .stack import START_TIMEOUT_S, Stack
 from .startup_banner import format_join_commands
 
-__all__ = ["RemoteDeviceAccess"]
-
 ADDRESS_POLL_INTERVAL_S = 10.0
 _CA_PORT = 8443
 _LOOPBACK = "127.0.0.1"

@@ -26,8 +26,6 @@ from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.stack_files.configuration import StackConfig
 from lake.compaction.retention_policy import parse_retention
 
-__all__ = ["add_location", "check_bucket", "check_external_log", "errors_in_section", "load_sections"]
-
 _SECTIONS = ("mqtt", "log", "bridge", "worker", "agent", "console")
 
 

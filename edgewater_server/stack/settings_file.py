@@ -20,8 +20,6 @@ from .kept_versions import SETTINGS
 from .programs import Programs
 from .watched_files import Version, WatchedFile, parse_tables, read_file, write_copies
 
-__all__ = ["SettingsFile", "build_check_command", "read_settings"]
-
 _RELOADED_TABLES = {"alarms": ALARM_SETTINGS, "gateway": ("calls",), "mapping": ("mappings",)}
 """The tables of a settings file that a running service reloads, by service."""
 _ZONE_SETTING = "[project] timezone"

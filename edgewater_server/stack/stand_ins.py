@@ -8,8 +8,6 @@ from .auto_reload import AutoReloader
 from .settings_file import SettingsFile
 from .stack import Stack
 
-__all__ = ["list_saved_files", "try_resume_retention"]
-
 
 def list_saved_files(stack: Stack, reloader: AutoReloader) -> list[SavedFileEntry]:
     """Return the entries for the status of `up`."""

@@ -42,8 +42,6 @@ from .up_options import UpOptions, apply_project
 from .version_check import VersionCheck
 from .watched_files import SLOW_LOAD_S, Program, Version, parse_tables, read_program, write_copies
 
-__all__ = ["run_unattended"]
-
 _DATA_LOCATIONS = (("worker", "lake"), ("log", "dir"), ("kafka_client", "bootstrap_servers"))
 
 

@@ -11,8 +11,6 @@ from edgewater_server.stack_files.data_directory import SavedPorts, check_port, 
 
 from .port_reservations import PortReservations
 
-__all__ = ["ALL_INTERFACES", "PortChooser", "check_host", "choose_host", "choose_http_host", "get_requested_port"]
-
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only the ports with TLS listen there
 _LOOPBACK = "127.0.0.1"
 _DEFAULT_PORTS = {"mqtt": MQTT_PORT, "http": 8080}

@@ -16,16 +16,6 @@ from stream_jobs.jobs.file_detection import detect_file_kinds, parse_source
 
 from .up_addresses import ALL_INTERFACES
 
-__all__ = [
-    "UpOptions",
-    "apply_project",
-    "classify_broken_files",
-    "classify_files",
-    "is_default_project",
-    "name_job_workers",
-    "reread_project",
-]
-
 
 @dataclass(frozen=True, kw_only=True)
 class UpOptions:

@@ -16,8 +16,6 @@ from .event_labels import get_event_level
 from .live_alerts import LiveAlerts
 from .log_forwarding import LogForwarder
 
-__all__ = ["UpOutput"]
-
 _ALERTS_INTERVAL_S = 2.0
 """Finding alerts reads the status of every service, which is most of the work of `up`."""
 _QUIET_ALERTS_INTERVAL_S = 5.0

@@ -13,8 +13,6 @@ from edgewater_server.supervisor import exit_with_parent
 
 from .watched_files import Version, write_copies
 
-__all__ = ["VersionCheck"]
-
 _ERROR_PREFIX = "edgewater: "
 
 

@@ -29,20 +29,6 @@ from edgewater.system.shared_files.module_copies import encode_copies
 from edgewater.text.editor_encodings import decode_edited_file
 from edgewater_server.supervisor import Supervisor
 
-__all__ = [
-    "SLOW_LOAD_S",
-    "FunctionFile",
-    "JobFile",
-    "Program",
-    "Version",
-    "WatchedFile",
-    "list_functions",
-    "parse_tables",
-    "read_file",
-    "read_program",
-    "write_copies",
-]
-
 FILE_BYTES_MAX = 4 * MIB
 """No loader accepts a larger file."""
 SLOW_LOAD_S = 60.0

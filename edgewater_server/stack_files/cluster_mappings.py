@@ -10,8 +10,6 @@ from edgewater.status.services import UpStatus
 
 from .configuration import StackConfig
 
-__all__ = ["check_cluster_mappings"]
-
 
 def check_cluster_mappings(settings_file: Path | None, directory: Path) -> None:
     """Raise SettingsError if a mapping reads both the broker of the stack in `directory` and another.

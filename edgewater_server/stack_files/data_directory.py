@@ -23,19 +23,6 @@ from edgewater.system.files.durable_folders import make_data_folder
 from edgewater.system.files.file_locks import try_lock
 from edgewater_server.stack_files.port_owner import describe_port_owner
 
-__all__ = [
-    "DIRECTORY_DEFAULT",
-    "RESTORING",
-    "DirectoryLock",
-    "SavedPorts",
-    "check_not_restoring",
-    "check_port",
-    "choose_port",
-    "create_directory",
-    "find_free_ports",
-    "find_lock_holder",
-]
-
 DIRECTORY_DEFAULT = Path("edgewater-data")
 RESTORING = "restore.partial"
 """The folder that a stack's directory contains from the start of `edgewater restore` until it has finished."""

@@ -18,8 +18,6 @@ from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.system.processes.container import get_stable_hostname
 from edgewater.system.processes.own_command import edgewater_command
 
-__all__ = ["BEFORE_MIGRATION", "get_device_name", "ignore_data_in_git", "remember_device_name"]
-
 BEFORE_MIGRATION = "before-migration"
 """The folder in which `edgewater migrate` leaves the old log and lake."""
 _DEVICE_FILE = "device-name"

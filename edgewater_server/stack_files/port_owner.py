@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import contextlib
 
-__all__ = ["describe_port_owner"]
-
 _EDGEWATER_MODULE = "edgewater.cli.main"
 
 

@@ -26,8 +26,6 @@ from edgewater.status.status_file import identify_folder, remove_status
 from edgewater.system.processes.pidfd import open_pidfd, send_signal
 from edgewater.system.processes.process_state import read_process_start
 
-__all__ = ["clean_up_previous_run", "read_origin"]
-
 LEFTOVER_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.1
 _FRESH_S = 60.0

@@ -7,8 +7,6 @@ from edgewater.status.services import AlarmsStatus
 from .observation import StackObservation
 from .report_types import ReceiverFailure
 
-__all__ = ["find_alarm_status", "list_failing_receivers"]
-
 
 def find_alarm_status(observation: StackObservation) -> AlarmsStatus:
     """Return the status of the alarm service that knows the alarms: the living owner, if there is one."""

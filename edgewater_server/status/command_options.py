@@ -11,8 +11,6 @@ from edgewater.status.services import UpStatus
 
 from .observation import StackObservation
 
-__all__ = ["CommandOptions", "find_command_options", "find_directory_options"]
-
 
 @dataclass(frozen=True, slots=True)
 class CommandOptions:

@@ -17,8 +17,6 @@ from stream_jobs.shard_sets import parse_shards
 
 from .observation import StackObservation
 
-__all__ = ["count_missing_shards", "find_missing_services", "is_replaced"]
-
 _DEFAULT_JOB = "readings"
 _ADVICE = f"start one, or see in its log why it cannot publish to {LOG_STATUS}"
 

@@ -18,8 +18,6 @@ from edgewater.text.plurals import count_of
 from .command_options import CommandOptions, find_command_options
 from .observation import StackObservation
 
-__all__ = ["list_dead_letter_warnings", "list_suggested_commands"]
-
 ACCEPTED_PER_LETTER_MIN = 100
 """With this many accepted messages for each recent dead letter, the letters are taken for a sender's junk."""
 _REASON_PREFIX = ". The latest: "

@@ -14,8 +14,6 @@ from .presence_lists import index_entries, merge_entries, read_service_devices
 from .report_types import DeviceCounts, DeviceSection, DeviceStats
 from .service_health import describe_agent_problem
 
-__all__ = ["DevicePresence", "PresenceList", "collect_all_devices", "collect_device_stats", "read_presence_list"]
-
 _AWAKE_MAX_S = 120.0
 
 

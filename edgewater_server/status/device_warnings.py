@@ -17,8 +17,6 @@ from edgewater.text.units import format_duration
 from .observation import StackObservation
 from .report_types import DeviceSection, DeviceStats
 
-__all__ = ["list_drop_warnings", "list_grace_warnings", "list_stuck_call_warnings"]
-
 
 def list_stuck_call_warnings(section: DeviceSection) -> list[Condition]:
     """Return one warning for each function that is stuck on some device."""

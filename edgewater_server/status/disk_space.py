@@ -19,16 +19,6 @@ from edgewater.status.status_file import STATUS_BYTES_MAX
 from edgewater.text.units import format_size
 from lake.stores.object_store_url import is_url
 
-__all__ = [
-    "IGNORED_VARIABLE",
-    "RESERVE_FILE",
-    "DiskSpace",
-    "advise_on_full_disk",
-    "describe_disk",
-    "list_low_disks",
-    "measure_disks",
-]
-
 Content = Literal["stack", "lake", "log"]
 
 RESERVE_FILE = Path("run/reserve")

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ExpectationsCache", "change_registry", "share_expectations"]
-
 _log = logging.getLogger("edgewater.status")
 
 _CACHE_S = 5.0

@@ -26,8 +26,6 @@ from .host_view import HostState, HostView, Membership, RemoteService
 from .observation import StackObservation
 from .remote_services import DOWN_AFTER_S
 
-__all__ = ["HostSelection", "select_hosts"]
-
 T = TypeVar("T")
 
 _LOST_AFTER_S = DOWN_AFTER_S - 1.5 * HEARTBEAT_S

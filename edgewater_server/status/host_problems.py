@@ -17,8 +17,6 @@ from stream_jobs.shared_status.records import ROSTER_WINDOW_S
 from .host_view import ClockOffset, HostState, HostView
 from .observation import StackObservation
 
-__all__ = ["add_host_problems"]
-
 _LINK_GRACE_S = 10.0
 """A link counts as cut only if its other end is still heard this much later, and has had this long to accept it."""
 _CA_GRACE_S = 35.0

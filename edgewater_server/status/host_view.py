@@ -9,8 +9,6 @@ from typing import NamedTuple
 from edgewater.status.base import Status
 from stream_jobs.cluster.hosts import FIRST_HOST, Cluster, Host
 
-__all__ = ["TAKEOVER_S", "ClockOffset", "HostState", "HostView", "Membership", "RemoteService"]
-
 TAKEOVER_S = 60.0
 """The time that the other hosts get to take over the work of one that has gone, and its agents to move to them."""
 

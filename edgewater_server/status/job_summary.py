@@ -9,8 +9,6 @@ from edgewater.status.jobs import STOPPED_JOB
 
 from .report_types import StatusReport
 
-__all__ = ["WORKING", "JobSummary", "is_outdated_stop", "list_jobs"]
-
 WORKING = "working"
 _BUILTIN_JOB = "readings"
 """Repeated here because `stream_jobs.jobs.job` imports pyarrow, which `status` may not need."""

@@ -25,8 +25,6 @@ from .kafka_report_types import (
     WorkerMember,
 )
 
-__all__ = ["build_cluster_report"]
-
 LISTED_MAX = 5
 VOTER_LATE_S = 5.0
 WORKER_GROUP_PREFIX = "edgewater-"

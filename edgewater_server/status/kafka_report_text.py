@@ -10,8 +10,6 @@ from edgewater.text.units import format_duration
 
 from .kafka_report_types import BridgeGroup, ClusterReport, ShardTableEntry, TopicEntry, WorkerGroup
 
-__all__ = ["format_cluster_report"]
-
 CELL_CHARACTERS_MAX = 60
 _RED = "31"
 _BOLD = "1"

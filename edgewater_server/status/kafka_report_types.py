@@ -4,20 +4,6 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-__all__ = [
-    "BridgeGroup",
-    "BridgeMember",
-    "ClusterReport",
-    "NodeEntry",
-    "PartitionEntry",
-    "QuorumEntry",
-    "ShardTableEntry",
-    "TopicEntry",
-    "VoterEntry",
-    "WorkerGroup",
-    "WorkerMember",
-]
-
 
 class NodeEntry(TypedDict):
     """A Kafka broker."""

@@ -16,8 +16,6 @@ from .disk_space import DiskSpace
 from .host_view import HostView, Membership, RemoteService
 from .report_types import LakeStats
 
-__all__ = ["CLUSTER_DEVICES", "ClusterView", "StackObservation"]
-
 S = TypeVar("S", bound=Status)
 
 CLUSTER_DEVICES = f"cluster{DEVICES_SUFFIX}"

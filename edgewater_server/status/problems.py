@@ -18,8 +18,6 @@ from .host_view import TAKEOVER_S
 from .observation import StackObservation
 from .report_types import DeviceStats, StatusReport
 
-__all__ = ["find_device_problems", "find_service_problems", "name_device_problems"]
-
 NAMED_MAX = 5
 _KIND_RANKS = {"function": 1, "step": 2, "table": 3, "deployment": 4}
 """The order of the list. The problems of the services themselves come first."""

@@ -27,16 +27,6 @@ from .report_types import LakeStats
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = [
-    "REMOTE_SOURCES",
-    "LakeStatsReader",
-    "get_lake_location",
-    "observe_services",
-    "observe_stack",
-    "open_stack_lake",
-    "read_status_files",
-]
-
 _FILES_MAX = 1000
 
 

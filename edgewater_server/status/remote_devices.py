@@ -19,8 +19,6 @@ from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.records import StatusRecord
 
-__all__ = ["UNLISTED_S", "RemoteDevices", "skip_outdated_lists"]
-
 UNLISTED_S = 900.0
 _SWEEP_INTERVAL_S = 60.0
 

@@ -22,8 +22,6 @@ from stream_jobs.shared_status.records import StatusRecord
 from .coverage import is_replaced
 from .host_view import ClockOffset, RemoteService
 
-__all__ = ["DOWN_AFTER_S", "REPLACED_S", "RemoteServices"]
-
 DOWN_AFTER_S = 5 * records.HEARTBEAT_S
 REPLACED_S = 3 * records.ROSTER_INTERVAL_S
 _CLOCK_WINDOW_S = 10.0

@@ -42,8 +42,6 @@ from .service_health import describe_process, find_process_problems, list_superv
 from .throughput import get_bridge_stats, get_broker_stats, get_worker_stats, list_function_stats
 from .warnings import collect_warnings, find_disk_warnings
 
-__all__ = ["build_status_report", "find_conditions", "find_server_conditions"]
-
 S = TypeVar("S", bound=Status)
 
 ALERTS_MAX = 50

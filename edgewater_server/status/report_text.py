@@ -16,8 +16,6 @@ from edgewater.text.units import format_duration, format_size
 from .job_summary import WORKING, list_jobs
 from .report_types import StatusReport, WorkerStats
 
-__all__ = ["StatusRenderer"]
-
 DEVICE_ROWS_MAX = 20
 FUNCTION_ROWS_MAX = 20
 JOB_ROWS_MAX = 20

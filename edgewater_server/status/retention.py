@@ -9,8 +9,6 @@ from edgewater.status.jobs import WorkerStatus
 
 from .topic_source import find_cluster, follow_cluster
 
-__all__ = ["read_retention"]
-
 
 def read_retention(directory: Path, file: Path | None) -> dict[str, int]:
     """Return the shortest retention in seconds that a living worker reports for each table.

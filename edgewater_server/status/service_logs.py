@@ -18,15 +18,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = [
-    "ServiceLogFollower",
-    "ServiceLogLine",
-    "format_log_line",
-    "list_logged_services",
-    "read_last_lines",
-    "read_lines_since",
-]
-
 TAIL_BYTES = 256 * 1024
 LINE_BYTES_MAX = 64 * 1024
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d),\d{3} ")

@@ -17,8 +17,6 @@ from edgewater.status.services import UpStatus
 from .host_view import RemoteService
 from .observation import StackObservation
 
-__all__ = ["Selection", "select_services"]
-
 
 class Selection(NamedTuple):
     """The local files that count, and the services that the topic adds to them, by name."""

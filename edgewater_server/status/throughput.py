@@ -14,8 +14,6 @@ from edgewater.status.jobs import WorkerStatus
 from .observation import StackObservation
 from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, PartitionProgress, WorkerStats
 
-__all__ = ["get_bridge_stats", "get_broker_stats", "get_worker_stats", "list_function_stats"]
-
 S = TypeVar("S", bound=Status)
 
 _REST_S_MAX = 2.5

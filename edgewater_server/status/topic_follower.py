@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
     from .expectations import ExpectationsCache
 
-__all__ = ["ClusterFollower", "follow_topic"]
-
 _log = logging.getLogger("edgewater.status")
 
 _POLL_INTERVAL_S = 0.5

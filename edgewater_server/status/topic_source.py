@@ -15,15 +15,6 @@ from stream_jobs.log_address import add_credential_options
 from stream_jobs.shared_status.sharing import find_status_log
 from stream_jobs.shared_status.stack_id import get_stack_id
 
-__all__ = [
-    "add_cluster_options",
-    "find_cluster",
-    "find_cluster_log",
-    "follow_cluster",
-    "is_directory_of_up",
-    "resolve_cluster",
-]
-
 
 def add_cluster_options(parser: argparse.ArgumentParser) -> None:
     """Add `--bootstrap-servers`, `--identity` and `--config`."""

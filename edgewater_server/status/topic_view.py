@@ -32,8 +32,6 @@ from .stack_merge import select_services
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["TopicReader", "TopicView"]
-
 _FIRST_RECORD_S = 2.5 * records.HEARTBEAT_S
 _PRECISE_S = 1.5
 """A record whose arrival is known to within this time shows the log's time well enough."""

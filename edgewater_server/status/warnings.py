@@ -23,8 +23,6 @@ from .observation import StackObservation
 from .report_types import ProcessStatus
 from .service_health import find_full_status_disk
 
-__all__ = ["collect_warnings", "find_disk_warnings"]
-
 _RESEND_COMMAND = re.compile(r"`(edgewater alarms resend [^`]*)`")
 
 

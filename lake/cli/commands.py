@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
     from lake.transaction_log.records import Record, RecordBody
 
-__all__ = ["add_commands"]
-
 RECORDS_SHOWN_MAX = 1000
 
 

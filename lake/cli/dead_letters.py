@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from lake.dead_letters.search import DeadLetterFilter
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_dead_letter_commands", "add_limit_option", "add_selection_options", "parse_selection"]
-
 LIMIT = 20
 ROWS = 10
 

@@ -8,8 +8,6 @@ from edgewater.text.durations import Purpose, parse_duration_seconds
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits
 
-__all__ = ["add_keep_files_command", "format_delay"]
-
 _HOUR_S = 3600
 _DAY_S = 86_400
 _PERIODS = ("1h", "30d")

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_load_command"]
-
 _EXAMPLES = """\
   edgewater lake load boilers boilers.csv
   edgewater lake load boilers boilers.csv --replace

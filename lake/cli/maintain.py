@@ -20,8 +20,6 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater.text.plurals import count_of
 from lake.cli.shared_options import add_command, open_selected_commits
 
-__all__ = ["add_maintain_command"]
-
 _IDLE_S = 1.0
 
 _DESCRIPTION = """\

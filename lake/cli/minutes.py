@@ -8,8 +8,6 @@ from edgewater.text.units import format_size
 from lake.cli.keep_files import format_delay
 from lake.cli.shared_options import add_command, open_selected_commits
 
-__all__ = ["add_minutes_command"]
-
 _DESCRIPTION = """\
 Where each reading arrives about once a minute or less often, readings_1m takes several times the space of readings. As
 a view it takes none, and queries give the same answers, but programs that read the Delta tables directly get no

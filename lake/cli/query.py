@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from lake.query.engine import ResultStream
     from lake.snapshot import Snapshot
 
-__all__ = ["add_query_command", "add_query_options"]
-
 ROWS_SHOWN_MAX = 1000
 ROWS_COUNTED_MAX = 1_000_000
 ROWS_CHARTED_MAX = 1_000_000

@@ -17,8 +17,6 @@ from lake.cli.shared_options import open_selected_commits
 if TYPE_CHECKING:
     from lake.snapshot import Snapshot
 
-__all__ = ["add_sign_in_options", "take_selected_snapshot"]
-
 _SNAPSHOT_KEPT_S = 180.0
 """Enough for the query and for looking up its units. A script's many commands should not displace notebooks."""
 

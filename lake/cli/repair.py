@@ -11,8 +11,6 @@ from edgewater.system.clock import SystemClock
 from edgewater.text.escaping import escape_text
 from lake.cli.shared_options import DIRECTORY, add_command, find_selected_lake
 
-__all__ = ["add_backup_options", "add_repair_command", "choose_backup", "run_repair"]
-
 _EXAMPLES = """\
   edgewater lake repair
   edgewater lake repair --backup /mnt/backup/edgewater-20260301T020000Z

@@ -22,23 +22,6 @@ if TYPE_CHECKING:
     from lake.api import Lake
     from lake.commits import Commits
 
-__all__ = [
-    "DIRECTORY",
-    "EXIT_STATUSES",
-    "add_command",
-    "add_json_option",
-    "configure_command",
-    "find_selected_lake",
-    "get_binary_stdout",
-    "get_ellipsis",
-    "get_terminal_width",
-    "is_stdout_utf8",
-    "open_selected_commits",
-    "open_selected_lake",
-    "print_json",
-    "print_table",
-]
-
 DIRECTORY = "edgewater-data"
 EXIT_STATUSES = "exit status: 0 done, 1 it failed, 2 the command line cannot be understood, 130 ended by Ctrl-C\n"
 _EXIT_PIPE_CLOSED = 0

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.transaction_log.records import Blob, Decision, Record, TableChange
 
-__all__ = ["FILES_SHOWN_MAX", "add_show_command"]
-
 FILES_SHOWN_MAX = 20
 
 _REJECTION_REASONS = {

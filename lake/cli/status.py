@@ -21,8 +21,6 @@ from lake.cli.shared_options import add_command, open_selected_commits, print_js
 if TYPE_CHECKING:
     from lake.devices.completeness import DeviceStatus, LakeStatus
 
-__all__ = ["add_status_command"]
-
 GAPS_SHOWN_MAX = 20
 
 _DESCRIPTION = """\

@@ -6,8 +6,6 @@ from datetime import datetime
 
 from lake.query.timestamps import format_time_option
 
-__all__ = ["TIME_FORMATS", "print_local_period"]
-
 TIME_FORMATS = "an age (2h), a time (2026-03-01T08:00+01:00) or a day in the project's zone (2026-03-01, yesterday)"
 
 

@@ -13,8 +13,6 @@ from lake.query.syntax.computed_columns import list_computed_columns
 from lake.snapshot import Snapshot
 from lake.views.registry_tables import ALL_DEVICES, LIMITS
 
-__all__ = ["add_units"]
-
 _Units = Mapping[str, Mapping[str, str]]
 """The units by the name of a reading or column, and by device."""
 

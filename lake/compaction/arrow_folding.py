@@ -21,8 +21,6 @@ from lake.tables.aggregate import MergeRule, parse_merge_rule
 from lake.tables.large_values import is_list_type
 from lake.transaction_log.records import Column
 
-__all__ = ["can_fold_in_arrow", "fold_in_arrow"]
-
 _GROUP = "edgewater group"
 _ROW = "edgewater row"
 _INT64_MAX = (1 << 63) - 1

@@ -24,8 +24,6 @@ from lake.stores.storage import to_retry_error
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = ["BATCH_BYTES", "count_bytes", "estimate_reader_bytes", "read_batches", "read_stored_batches"]
-
 BATCH_BYTES = 512 * KIB
 
 _BATCH_ROWS_MIN = 64

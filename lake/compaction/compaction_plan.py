@@ -20,19 +20,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-__all__ = [
-    "FILES_MIN",
-    "GROWTH",
-    "INPUTS_MAX",
-    "LARGE_FILE_ROWS",
-    "LARGE_INPUTS_MAX",
-    "PERIOD_ROWS_MIN",
-    "PERIOD_US",
-    "FileStats",
-    "MergeLimits",
-    "choose_files_to_merge",
-]
-
 FILES_MIN = 8
 GROWTH = 4
 INPUTS_MAX = 500

@@ -43,8 +43,6 @@ from lake.tables.parquet_writer import PARTIAL_GROUP_ROWS, ROW_GROUP_ROWS, ROW_G
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column, File
 
-__all__ = ["PART_BYTES", "MergeInput", "count_expired_rows", "fetch_file", "get_sort_columns", "write_merged_file"]
-
 PART_BYTES = 32 * MIB
 """Limits the size of row groups with long strings: 262,144 names of 2,500 characters would take 655 MB."""
 

@@ -26,8 +26,6 @@ from lake.tables.schema import conform_rows
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
-__all__ = ["FOLD_ROWS", "fold_repeated_keys"]
-
 FOLD_ROWS = 40_000
 """Each query has a fixed cost equal to that of 30,000 rows, and needs 700 bytes for each row."""
 

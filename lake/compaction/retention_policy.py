@@ -21,19 +21,6 @@ from edgewater.text.durations import Purpose, match_duration
 from lake.compaction.compaction_plan import FileStats
 from lake.transaction_log.records import Column
 
-__all__ = [
-    "AGE_S_MIN",
-    "RECEIVED_AT",
-    "ExpiredFiles",
-    "check_view_retention",
-    "find_expired_files",
-    "find_time_column",
-    "find_view_ages",
-    "has_unset_clock_column",
-    "minutes_outlive_readings",
-    "parse_retention",
-]
-
 RECEIVED_AT = "received_at"
 
 _TABLE_AND_AGE = re.compile(r"([a-z][a-z0-9_]*) *=(.*)")

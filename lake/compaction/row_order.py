@@ -12,8 +12,6 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["RowKey", "find_key_starts", "find_repeated_keys", "get_row_key", "is_sorted", "sort_rows"]
-
 RowKey = tuple[tuple[int, Any], ...]
 """A row's keys as Python values that compare like the rows."""
 

@@ -35,8 +35,6 @@ from lake.compaction.batch_reading import (
 from lake.compaction.compaction_plan import LARGE_FILE_ROWS
 from lake.compaction.row_order import RowKey, get_row_key, is_sorted, sort_rows
 
-__all__ = ["READERS_BYTES", "ROUND_BYTES", "SORT_BYTES", "RunMerger"]
-
 SORT_BYTES = 16 * MIB
 ROUND_BYTES = 4 * MIB
 READERS_BYTES = 44 * MIB

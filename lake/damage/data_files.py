@@ -24,8 +24,6 @@ from lake.tables.file_checksums import DamagedFileError, build_missing_error, ve
 from lake.tables.parquet_writer import StatisticsCollector
 from lake.transaction_log.records import File
 
-__all__ = ["WRONG_ENTRY", "DeltaEntry", "MeasuredFile", "compare_with_entry", "has_rows_from", "measure_file"]
-
 WRONG_ENTRY = "has a wrong entry in its table's Delta log"
 """The problem of a file that is intact itself. Delta logs have no checksums."""
 

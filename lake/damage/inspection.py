@@ -26,8 +26,6 @@ from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Blob, Decision
 from lake.views.file_summaries import SUMMARIZED_TABLES
 
-__all__ = ["LakeInspector", "find_state_files", "is_disk_error"]
-
 T = TypeVar("T")
 
 

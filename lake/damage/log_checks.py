@@ -44,8 +44,6 @@ from lake.transaction_log.lease import process_is_gone
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Blob
 
-__all__ = ["PUBLISH_TIMEOUT_S", "STALE_STAGING_S", "DoctorReport", "examine_lake"]
-
 PUBLISH_TIMEOUT_S = 10.0
 """How long a running writer gets to publish committed transactions before they are reported. Longer than a lease."""
 STALE_STAGING_S = 3600

@@ -15,15 +15,6 @@ from lake.stores import paths
 from lake.stores.storage import Storage
 from lake.tables.file_checksums import DamagedFileError
 
-__all__ = [
-    "build_damage_notices",
-    "list_reported_paths",
-    "read_reports",
-    "report_damage",
-    "update_reports",
-    "withdraw_report",
-]
-
 _log = logging.getLogger("edgewater.lake")
 
 

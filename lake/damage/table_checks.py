@@ -23,17 +23,6 @@ from lake.tables.file_checksums import MISSING
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 
-__all__ = [
-    "REBUILD_ADVICE",
-    "RESTORE_ADVICE",
-    "ExpectedTables",
-    "abbreviate_names",
-    "build_problem",
-    "check_tables",
-    "describe_damage",
-    "get_expected_tables",
-]
-
 NAMES_MAX = 3
 
 REBUILD_ADVICE = "`edgewater lake repair` rebuilds it"

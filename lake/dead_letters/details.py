@@ -16,8 +16,6 @@ from edgewater.text.tables import align_columns, escape_text
 from .payload_preview import ROWS_SHOWN, format_message_preview
 from .search import format_payload, is_of_stateful_step
 
-__all__ = ["format_details", "format_time"]
-
 _VALUE_CHARACTERS_MAX = 200
 _LABELS = {
     "id": "id",

@@ -12,8 +12,6 @@ from lake.user_transactions.commit import TableEdits, commit
 
 from .search import WITH_IDS_SQL, get_dead_letter
 
-__all__ = ["build_id_condition", "discard_dead_letters"]
-
 _TIMEOUT_S = 60.0
 _DIGEST_SQL = (
     'md5(json_array(md5(payload), reason, topic, "partition", "offset", device, epoch, seq, epoch_us(received_at), job)'

@@ -15,8 +15,6 @@ from edgewater.text.tables import escape_text, format_table
 from lake.output.value_summaries import summarize_array, summarize_bytes
 from lake.snapshots.time_travel import format_record_time
 
-__all__ = ["ROWS_SHOWN", "format_message_preview"]
-
 ROWS_SHOWN = 10
 
 

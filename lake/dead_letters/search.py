@@ -27,22 +27,6 @@ from edgewater.text.tables import escape_text
 from lake.snapshots.catalog import find_job_id
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "LOG_POSITION_SQL",
-    "MAPPING_SQL",
-    "SHOWN_BYTES_MAX",
-    "WITH_IDS_SQL",
-    "DeadLetterFilter",
-    "build_filter_condition",
-    "count_dead_letters",
-    "format_payload",
-    "format_step_letter_id",
-    "get_dead_letter",
-    "is_of_stateful_step",
-    "list_dead_letters",
-    "summarize_reason",
-]
-
 SHOWN_BYTES_MAX = 4096
 _HEX_BYTES_PER_LINE = 16
 _HASH_CHARACTERS = 12

@@ -9,8 +9,6 @@ from lake.snapshots.catalog import CatalogEntry
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["list_entries"]
-
 
 def list_entries(snapshot: InternalSnapshot) -> list[CatalogEntry]:
     """Return the sorted catalog, together with the views that were saved by a release that had no catalog."""

@@ -21,8 +21,6 @@ from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region
 
-__all__ = ["ROWS_MAX", "Evaluation", "estimate_stored_rows", "evaluate_parts", "find_cuts"]
-
 ROWS_MAX = 1_000_000
 """About this many input rows are evaluated for one transaction, unless a single window has more."""
 _QUERIES_MAX = 24

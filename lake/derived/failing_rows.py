@@ -33,8 +33,6 @@ from lake.tables.row_regions import format_time, time_literal
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.regions import Region
 
-__all__ = ["SEARCH_S_MAX", "FailedQuery", "FailingRowFinder"]
-
 _log = logging.getLogger("edgewater.lake")
 
 SEARCH_S_MAX = 20.0

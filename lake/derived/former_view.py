@@ -23,8 +23,6 @@ from lake.transaction_log.regions import Region, clip_region, merge_spans
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["carry_past_switch"]
-
 
 def carry_past_switch(
     snapshot: InternalSnapshot, entry: CatalogEntry, plan: Plan, progress: Progress, retentions: Mapping[str, Retention]

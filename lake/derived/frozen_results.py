@@ -18,8 +18,6 @@ from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, Span, c
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["explain_hidden_columns", "find_excluded_before", "find_unapplied_changes", "has_results"]
-
 
 def has_results(
     snapshot: InternalSnapshot,

@@ -26,8 +26,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span, clip_regio
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["find_frozen_end", "find_reopening_range", "find_row_times", "lower_horizon"]
-
 
 def find_reopening_range(plan: Plan, horizon: int, retentions: Mapping[str, Retention], now_us: int) -> Span | None:
     """Return where a horizon belongs that lies in the future. Return None if it does not, or if a cutoff does too."""

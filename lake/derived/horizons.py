@@ -23,18 +23,6 @@ from lake.snapshots.progress import RETENTION, Progress, ProgressStore, Retentio
 from lake.transaction_log.invalidations import Journal
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 
-__all__ = [
-    "OTHER_WINDOWS",
-    "find_horizon",
-    "find_keep_from",
-    "find_lost_horizon",
-    "find_next_cutoff",
-    "find_refusal",
-    "has_other_windows",
-    "has_outdated_carry",
-    "read_retentions",
-]
-
 OTHER_WINDOWS = (
     "it has frozen results with other windows, whose input retention deletes; give the table another name, or "
     "restore the earlier windows"

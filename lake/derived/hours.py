@@ -28,8 +28,6 @@ from lake.transaction_log.regions import EVERYTHING, clip_region
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["HOURS_INPUTS", "plan_hours", "select_hours"]
-
 HOURS_INPUTS = (STORED_HOURS, MINUTES)
 """The tables that the SQL from `select_hours()` reads."""
 

@@ -15,17 +15,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "HOURS_SQL",
-    "find_expired_hours_end",
-    "find_minutes_cutoff",
-    "find_pending_hours",
-    "hours_outlive_minutes",
-    "is_hours_name_taken",
-    "keep_utc_hours",
-    "select_with_mean",
-]
-
 # Minutes often outlive their readings, and are never more rows.
 # time_bucket() fails near the ends of 64 bits, and one such row must not stop the rollup.
 HOURS_SQL = f"""SELECT time_bucket(INTERVAL 1 HOUR, minute) AS hour, device, name, sum(count)::BIGINT AS count,

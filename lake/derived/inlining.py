@@ -19,8 +19,6 @@ from lake.query.syntax.syntax_tree import Node, find_macro_argument, parse_templ
 from lake.query.syntax.table_functions import TABLELESS_FUNCTIONS
 from lake.snapshots.saved_queries import parse_query
 
-__all__ = ["TABLES_MAX", "inline_query", "list_scans"]
-
 TABLES_MAX = 200
 
 

@@ -10,8 +10,6 @@ from lake.derived.neighbor_rules import select_neighbors
 from lake.derived.plan import Neighbors, Shift
 from lake.query.syntax.syntax_tree import Node, parse_template
 
-__all__ = ["apply_filter", "plan_join"]
-
 _ORDERED = {
     "COMPARE_LESSTHAN": False,
     "COMPARE_LESSTHANOREQUALTO": False,

@@ -13,8 +13,6 @@ from lake.derived.time_expressions import unwrap_time, without_locations
 from lake.derived.zone_columns import find_zone_argument, is_text
 from lake.query.syntax.syntax_tree import Node, parse_template, walk_syntax_tree
 
-__all__ = ["Column", "Lineage", "Scope", "Trace"]
-
 
 @dataclass(frozen=True, slots=True)
 class Lineage:

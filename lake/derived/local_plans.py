@@ -20,8 +20,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.views.registry_tables import DEVICES_ALIAS
 
-__all__ = ["add_clock_margins", "localize_plan"]
-
 _CACHED_PLANS_MAX = 512
 _BETWEEN_MIDNIGHTS = Shift(-ZONE_MARGIN_US, ZONE_MARGIN_US)
 

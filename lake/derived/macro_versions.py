@@ -12,8 +12,6 @@ from lake.query.macros.series_macros import SERIES_COLUMNS
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import find_argument, walk_syntax_tree
 
-__all__ = ["list_macro_versions"]
-
 _SERIES_VERSION = 3
 # These rules of `counter_increase` have versions of their own, so that correcting one recomputes no other table.
 _LIFETIME_VERSION = 2

@@ -39,8 +39,6 @@ from lake.transaction_log.regions import EVERYTHING, Region, clip_region, merge_
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Merger", "plan_stored_table"]
-
 
 def plan_stored_table(snapshot: InternalSnapshot, entry: CatalogEntry, progress: Progress | None) -> Plan:
     """Return the plan by which a stored table is refreshed. Raise RejectError if it has none."""

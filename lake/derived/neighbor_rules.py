@@ -11,16 +11,6 @@ from lake.derived.time_expressions import get_arguments, read_count, read_interv
 from lake.query.macros.series_macros import SERIES_COLUMNS
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
 
-__all__ = [
-    "Partitioning",
-    "apply_partitionings",
-    "find_macro_expression",
-    "plan_series",
-    "plan_session",
-    "plan_window",
-    "select_neighbors",
-]
-
 NEIGHBORS_MAX = 10_000
 """A frame with more rows counts as unbounded."""
 _FRAMED_FUNCTIONS = {"WINDOW_AGGREGATE", "WINDOW_FIRST_VALUE", "WINDOW_LAST_VALUE", "WINDOW_NTH_VALUE"}

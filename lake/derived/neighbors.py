@@ -17,8 +17,6 @@ from lake.derived.plan import HOUR_US, Neighbors
 from lake.tables.row_regions import span_condition
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 
-__all__ = ["NeighborSearch"]
-
 _WIDTHS_US = (HOUR_US // 6, 4 * HOUR_US, 128 * HOUR_US, 4096 * HOUR_US, AFTER_ALL - BEFORE_ALL)
 _BACKWARD, _FORWARD = -1, 1
 

@@ -24,8 +24,6 @@ from lake.views.wide_selection import select_wide_columns
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["get_pins", "has_star", "inherit_pins", "list_reader_columns", "read_pins", "set_pins"]
-
 
 def read_pins(snapshot: InternalSnapshot, reader: str) -> list[WideColumn]:
     """Return the pinned columns of the table, step or view `reader`."""

@@ -14,8 +14,6 @@ from lake.derived.macro_versions import list_macro_versions
 from lake.derived.sources import Source
 from lake.snapshots.wide_view import WideColumn
 
-__all__ = ["DAY_US", "HOUR_US", "Neighbors", "Plan", "Reach", "Scan", "Shift", "sum_shifts"]
-
 HOUR_US = 3_600_000_000
 DAY_US = 24 * HOUR_US
 

@@ -48,8 +48,6 @@ from lake.views.registry_tables import DEVICE_READINGS, DEVICES, build_device_re
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["list_views", "plan_in_snapshot", "plan_query"]
-
 _CACHED_PLANS_MAX = 512
 
 _Views = tuple[tuple[str, str], ...]

@@ -15,8 +15,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Reader", "is_input_backfilling", "list_readers", "measure_backlog_s"]
-
 
 @dataclass(frozen=True, slots=True)
 class Reader:

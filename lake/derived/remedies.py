@@ -7,28 +7,6 @@ from __future__ import annotations
 
 from lake.derived.plan import DAY_US, HOUR_US
 
-__all__ = [
-    "BOUND_JOIN",
-    "BOUND_WINDOW",
-    "DEFAULT_ZONE",
-    "DROP_NULLS",
-    "FULL_JOIN",
-    "GROUPING_SETS",
-    "JOIN_ZONE",
-    "LIMIT_GAP",
-    "LOOK_BACK",
-    "NO_TIME",
-    "ORDER_ASCENDING",
-    "PIVOT",
-    "ROLLUP",
-    "SHORTEN",
-    "SPLIT_SESSIONS",
-    "STORE_FIRST",
-    "SUBQUERY",
-    "UNION",
-    "fill_period",
-]
-
 ROLLUP = (
     "store a rollup that is grouped by time_bucket({period}, ts), and compute this from that table, which outlives "
     "the rows"

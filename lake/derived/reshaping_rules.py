@@ -13,8 +13,6 @@ from lake.derived.plan import Shift
 from lake.derived.time_expressions import read_count, read_text
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
-__all__ = ["GroupingSets", "plan_unpivot", "unite_by_name", "unite_by_position"]
-
 
 def unite_by_position(parts: Sequence[Scope]) -> Scope:
     """Return the columns of UNION, EXCEPT or INTERSECT."""

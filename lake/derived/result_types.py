@@ -12,8 +12,6 @@ from lake.tables.schema import columns_from_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["cast_results", "explain_overflow", "find_storable_columns"]
-
 
 def find_storable_columns(schema: pa.Schema, table: str) -> tuple[Column, ...]:
     """Return the columns in which `table` stores results with this schema. Raise RejectError if there are none.

@@ -22,8 +22,6 @@ from lake.tables.staging import PositionUpdate
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["CutoffLimit", "describe_waits", "limit_cutoff"]
-
 _USUAL_DELAY_US = 300_000_000
 """An engine moves a horizon a minute or so after that is due. Retention waits for that without recording it."""
 _LAST_CHANCE_US = 600_000_000

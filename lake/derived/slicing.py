@@ -39,8 +39,6 @@ from lake.views.inheritance import add_children
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Slicer", "find_appended_region", "find_uncommitted_region", "run_in_plan_zone"]
-
 _NO_LIMITS = QueryLimits()
 _PART_WIDE_VALUES = 10_000_000
 _PART_BYTES = 16_000_000

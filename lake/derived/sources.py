@@ -28,18 +28,6 @@ from lake.views.wide_selection import select_wide_columns
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "DEVICES_VIEW",
-    "HAS_TIME",
-    "Source",
-    "describe_missing",
-    "describe_source",
-    "describe_table",
-    "describe_wide",
-    "find_devices_version",
-    "get_input_name",
-]
-
 DEVICES_VIEW = "devices"
 
 HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"

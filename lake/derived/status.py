@@ -21,16 +21,6 @@ from lake.transaction_log.regions import BEFORE_ALL, Region
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "TableStatus",
-    "describe_freshness",
-    "describe_partial_change",
-    "describe_refresh",
-    "list_notes",
-    "list_warnings",
-    "read_stored_status",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TableStatus:

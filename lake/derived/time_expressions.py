@@ -15,21 +15,6 @@ from lake.query.syntax.bucket_calls import is_plain_constant
 from lake.query.syntax.sql_parser import evaluate_interval
 from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 
-__all__ = [
-    "CLOCK_CHANGE_MARGIN_US",
-    "ZONE_MARGIN_US",
-    "Interval",
-    "get_arguments",
-    "mark_local_times",
-    "read_count",
-    "read_interval",
-    "read_text",
-    "shift_of_bucket",
-    "unwrap_time",
-    "without_inferred_margins",
-    "without_locations",
-]
-
 ZONE_MARGIN_US = 16 * HOUR_US
 """No time zone has ever been further from UTC."""
 CLOCK_CHANGE_MARGIN_US = 3 * HOUR_US

@@ -16,8 +16,6 @@ from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.catalog import CatalogEntry
 
-__all__ = ["find_unfinished_source"]
-
 _BUCKET_FUNCTIONS = frozenset({"time_bucket", "date_trunc"})
 
 

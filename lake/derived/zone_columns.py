@@ -18,9 +18,6 @@ from lake.query.engine import open_in_memory_session
 from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["find_zone_argument", "guard_zones", "is_text"]
-
-
 _CACHED_TYPES_MAX = 256
 _ZONE_POSITIONS = {("time_bucket", 3): 2, ("timezone", 2): 0}
 """Where a function has its zone, by its name and its number of arguments."""

@@ -35,8 +35,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import BUILTIN_TABLES
 from lake.views.future_rows import SEEN_AT_SQL
 
-__all__ = ["DEFAULT_JOB", "FILES_READ_MAX", "GAPS_MAX", "DeviceStatus", "EpochStatus", "LakeStatus", "read_lake_status"]
-
 DEFAULT_JOB = "readings"
 FILES_READ_MAX = 64
 GAPS_MAX = 100

@@ -9,8 +9,6 @@ from edgewater.protocol.imported_rows import RowKey
 from edgewater.protocol.time_units import datetime_to_us
 from lake.devices.corrections import CorrectionRecord, list_corrected_keys
 
-__all__ = ["RecordedCorrections"]
-
 
 class RecordedCorrections:
     """Implements `DeviceCorrections`, which describes the methods."""

@@ -25,8 +25,6 @@ from lake.transaction_log.regions import BEFORE_ALL
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["CounterStep", "UnchangedResults", "find_counter_steps", "list_unchanged_results"]
-
 _SOURCES_OF_READINGS = (READINGS, READINGS_TEXT, MINUTES, HOURS, "readings_all", "device_readings", "latest", "wide")
 _NEIGHBOR_DISTANCE_MAX = timedelta(days=31)
 _PACE_FACTOR = 3

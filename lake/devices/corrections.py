@@ -25,16 +25,6 @@ from lake.query.timestamps import format_time_option
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "CORRECTIONS",
-    "Correction",
-    "CorrectionRecord",
-    "encode_records",
-    "find_changed_spans",
-    "list_corrected_keys",
-    "read_records",
-]
-
 CORRECTIONS = "edgewater_corrections"
 
 _OPEN_END_US = 1 << 62

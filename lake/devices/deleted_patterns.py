@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["DELETED_PATTERNS_POSITION", "read_deleted_patterns", "record_deleted_patterns"]
-
 DELETED_PATTERNS_POSITION = "edgewater_devices/deleted", 0
 PATTERNS_MAX = 20
 _TIMEOUT_S = 120.0

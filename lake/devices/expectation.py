@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-__all__ = ["RETIRED", "is_retired", "may_be_silent"]
-
 RETIRED = "retired"
 
 

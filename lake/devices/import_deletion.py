@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from lake.snapshots.catalog import CatalogEntry
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["LakeImportedRows", "open_imported_rows"]
-
 TIMEOUT_S = 120.0
 JOBS_WAIT_S = 10.0
 """How long to wait for jobs other than the default one, which may have been stopped for good."""

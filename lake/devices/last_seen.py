@@ -33,8 +33,6 @@ from lake.views.file_summaries import list_complete_summaries, measure_time_rang
 from lake.views.future_rows import AHEAD_US, SEEN_AT_SQL
 from lake.views.latest_view import build_candidates
 
-__all__ = ["SeenDevice", "find_start_of_future", "list_seen_devices", "query_seen_times"]
-
 ROWS_READ_MAX = 10_000_000
 TABLES_READ_MAX = 20
 _LIMITS = QueryLimits(None, 500_000_000)

@@ -23,8 +23,6 @@ from lake.devices.corrections import CorrectionRecord
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["LateRows", "count_late_rows"]
-
 _PARTS_SQL = """SELECT unnest(from_json(?, '[{"id": "BIGINT", "device": "VARCHAR", "name": "VARCHAR",
     "start_us": "BIGINT", "end_us": "BIGINT", "mark_us": "BIGINT", "renames": "BOOLEAN"}]'), recursive := true)"""
 

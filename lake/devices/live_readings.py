@@ -16,8 +16,6 @@ from edgewater.protocol.streams import IMPORTED
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["LakeLiveReadings"]
-
 _SERIES_SQL = """SELECT unnest(from_json(?,
     '[{"device": "VARCHAR", "name": "VARCHAR", "times": "BIGINT[]"}]'), recursive := true)"""
 _COUNT_SQL = """SELECT device, name, count(*) FROM stored JOIN requested USING (device, name)

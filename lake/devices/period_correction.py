@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["SPANS_SQL", "SelectedSeries", "correct_period", "encode_spans", "plan_correction"]
-
 SPANS_SQL = """SELECT device, name, make_timestamptz(first_us) AS first_ts, make_timestamptz(last_us) AS last_ts
     FROM (SELECT unnest(from_json(?,
         '[{"device": "VARCHAR", "name": "VARCHAR", "first_us": "BIGINT", "last_us": "BIGINT"}]'), recursive := true))"""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["DevicePeriod", "count_by_name", "count_period_rows", "delete_period"]
-
 TIMEOUT_S = 120.0
 
 _MINUTE = timedelta(minutes=1)

@@ -10,19 +10,6 @@ import math
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
-__all__ = [
-    "CounterRestarts",
-    "ReadingKind",
-    "find_setting_key",
-    "get_counter_restarts",
-    "get_reading_kind",
-    "get_reading_setting",
-    "list_registry_names",
-    "list_setting_keys",
-    "names_a_counter",
-    "parse_limit",
-]
-
 
 class ReadingKind(StrEnum):
     """The kind of a reading that is not a sampled measurement. It affects charts and rules, but not SQL."""

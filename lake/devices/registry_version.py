@@ -7,8 +7,6 @@ from lake.transaction_log.identity import find_lake
 from lake.transaction_log.log import TransactionLog
 from lake.transaction_log.object_store_log import open_transaction_log
 
-__all__ = ["RegistryVersionReader"]
-
 # These are repeated here because `registry_tables.py` and `tombstones.py` import pyarrow.
 _DEVICES = "edgewater_devices"
 _TOMBSTONES_POSITION = "edgewater_devices/erased", 0

@@ -23,8 +23,6 @@ from lake.views.inheritance import get_own_values
 if TYPE_CHECKING:
     from edgewater.settings.toml_table import TomlTable
 
-__all__ = ["ALL", "SELECTOR_HELP", "SELECTOR_KEYS", "Selector", "is_condition_key", "parse_selector", "read_selector"]
-
 SELECTOR_HELP = "all, names such as pump-7,pump-8, patterns such as 'pump-*', or conditions such as site=north"
 SELECTOR_KEYS = {
     "device": "Only these devices: a name or a list, with `*` as a wildcard. The default is all.",

@@ -13,8 +13,6 @@ from edgewater.text.plurals import count_of
 
 from .selector import Selector
 
-__all__ = ["explain_empty_selection"]
-
 _COMPARED_MAX = 200
 """Comparing a name with every device of a large fleet would take seconds."""
 

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from edgewater.errors import RejectError, quote_value
 from lake.devices.reading_settings import get_reading_setting
 
-__all__ = ["COLOURS", "get_state_colours", "parse_state_colours"]
-
 COLOURS = ("green", "yellow", "orange", "red", "blue", "teal", "purple", "pink", "brown", "grey")
 """The console has a light and a dark shade of each."""
 

@@ -12,8 +12,6 @@ from lake.tables.schema import ALARMS_JOB, JOB_MEMORY
 from lake.tables.sql_quoting import quote_identifier
 from lake.user_transactions.commit import TableEdits
 
-__all__ = ["plan_device_erasure"]
-
 
 def plan_device_erasure(snapshot: InternalSnapshot, device: str) -> dict[str, TableEdits]:
     """Return the edits that remove all versions of the device's state, and the results whose `row_key` names it.

@@ -15,8 +15,6 @@ import pyarrow as pa
 
 from lake.tables.schema import SKIPPED
 
-__all__ = ["DRAINED", "FOLLOWED_LOG", "GapCause", "build_unknown_gap", "read_followed_log"]
-
 FOLLOWED_LOG = "skipped/followed_log", 0
 """The position whose state is the topic id of the lake's log, or DRAINED. It exists once the log has been replaced."""
 DRAINED = "drained"

@@ -13,8 +13,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.own_tables import STATE_TABLES
 from lake.tables.schema import HOURS, JOB_MEMORY, STORED_HOURS
 
-__all__ = ["LARGE_BYTES", "advise_on_growth"]
-
 LARGE_BYTES = 100_000_000
 
 

@@ -14,8 +14,6 @@ from edgewater.text.units import format_size
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.minute_view import MINUTES, convert_file_list
 
-__all__ = ["READINGS_PER_ROW_MAX", "SAVED_BYTES_MIN", "advise_on_minutes", "count_bytes"]
-
 SAVED_BYTES_MIN = 100_000_000
 READINGS_PER_ROW_MAX = 2
 """With denser readings, queries of the view would read much more than those of the table."""

@@ -15,8 +15,6 @@ from lake.tables.own_tables import FROM_STREAM_SQL, OWN_TABLES, STATE_TABLES, ha
 from lake.tables.sql_quoting import quote_identifier
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = ["StreamConflict", "find_mixed_tables", "find_stream_conflicts", "list_contested_tables"]
-
 
 class StreamConflict(NamedTuple):
     """A table with rows of a stream. It is no problem if the user may have meant it."""

@@ -22,8 +22,6 @@ from edgewater.text.plurals import count_of
 from lake.file_tables.column_types import convert_columns
 from lake.file_tables.rows import FileTable, open_table
 
-__all__ = ["FILE_BYTES_MAX", "read_arrow_table"]
-
 FILE_BYTES_MAX = 512 * MIB
 _CHUNK_CELLS = 100_000
 

@@ -28,8 +28,6 @@ from edgewater.file_formats.reading.number_formats import (
 )
 from lake.file_tables.time_columns import TimeColumns
 
-__all__ = ["convert_columns"]
-
 _IDENTIFIER = r"^(0[0-9]+|\+[0-9]{7,})$"
 _INTEGER = re.compile(r"[+-]?9+")
 _LONG_INTEGER = r"^[+-]?[0-9]{16,}$"

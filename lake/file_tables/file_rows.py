@@ -17,8 +17,6 @@ from edgewater.protocol.reading_values import NO_READING, ReadingValue, check_te
 from edgewater.text.plurals import count_of
 from lake.query.engine import QueryLimits, stream_file_query
 
-__all__ = ["QueryRows"]
-
 _COLUMNS = ("device", "ts", "name", "value")
 _NAME_BYTES_MAX = 128
 _FETCH_ROWS = 8192

@@ -31,8 +31,6 @@ from edgewater.system.repeated_hour import RepeatedHour
 from edgewater.system.series_directions import SeriesDirections
 from edgewater.text.date_formats import classify_time
 
-__all__ = ["TimeColumns"]
-
 # These patterns match shapes, in which every digit is a 9.
 _ISO_DATE = re.compile(r"9999-99-99")
 _ISO_MINUTE_WITH_OFFSET = re.compile(r"9999-99-99[T ]99:99[+-]99:99")

@@ -20,8 +20,6 @@ from lake.stores import paths
 from lake.tables.file_checksums import DamagedFileError
 from lake.transaction_log.log_files import supersede_log_files
 
-__all__ = ["PASS_INTERVAL_S", "SURVEY_INTERVAL_S", "BackgroundCheck"]
-
 _log = logging.getLogger("edgewater.lake")
 
 PASS_INTERVAL_S = 86_400.0

@@ -17,8 +17,6 @@ from lake.transaction_log.records import Decision
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["ClockWatch", "confirm_clock", "describe_jumps"]
-
 _CHECK_INTERVAL_S = 60.0
 
 

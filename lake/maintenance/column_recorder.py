@@ -18,8 +18,6 @@ from lake.snapshots.wide_view import NAMES_MAX
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["CHECK_INTERVAL_S", "ColumnRecorder"]
-
 _log = logging.getLogger("edgewater.lake")
 
 CHECK_INTERVAL_S = 5.0

@@ -18,8 +18,6 @@ from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.log_state import LogState, PositionState, PublishedSnapshot
 from lake.transaction_log.records import Decision, StoredPositionUpdate
 
-__all__ = ["ErasedHistoryCleaner"]
-
 
 class ErasedHistoryCleaner:
     """Deletes the history before the last erasure, once no snapshot needs it. It is not thread-safe."""

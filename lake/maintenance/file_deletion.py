@@ -31,8 +31,6 @@ from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision
 from lake.views.file_summaries import SUMMARIZED_TABLES
 
-__all__ = ["DELETES_MAX", "IDLE_INTERVAL_S", "INTERVAL_S", "Vacuum"]
-
 DELETES_MAX = 2000
 INTERVAL_S = 60.0
 IDLE_INTERVAL_S = 600.0

@@ -23,8 +23,6 @@ from lake.maintenance.table_cache import CachedTable
 from lake.snapshots.progress import SLOTS, find_slot
 from lake.tables.schema import STORED_HOURS
 
-__all__ = ["DIVIDED_TABLE_BYTES_MIN", "WAIT_S_MAX", "WAIT_S_MIN", "FileOwnership"]
-
 DIVIDED_TABLE_BYTES_MIN = 8 * MIB
 """Several owners would leave a smaller table with more files than it is worth."""
 WAIT_S_MIN = 60.0

@@ -36,14 +36,6 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
 
-__all__ = [
-    "INPUT_CHECK_INTERVAL_S",
-    "SUSPENSION_S_MAX",
-    "MaintenanceContext",
-    "MaintenancePolicy",
-    "ObsoleteRewriteError",
-]
-
 INPUT_CHECK_INTERVAL_S = 5.0
 SUSPENSION_S_MAX = 3600.0
 

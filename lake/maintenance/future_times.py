@@ -29,8 +29,6 @@ from lake.transaction_log.regions import Span
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Lowering", "plan_lowering"]
-
 
 @dataclass(slots=True)
 class Lowering:

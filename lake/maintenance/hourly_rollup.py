@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from lake.refresh.device_ranges import Part
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["CHECK_INTERVAL_S", "REFRESH_INTERVAL_S", "SOURCE_ROWS_MIN", "HourlyRollup"]
-
 SOURCE_ROWS_MIN = 100_000
 REFRESH_INTERVAL_S = 3600.0
 CHECK_INTERVAL_S = 300.0

@@ -28,8 +28,6 @@ from lake.tables.delta_log_cleanup import (
 from lake.transaction_log.deletion_delay import get_deletion_delay_s
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["KeptHistory"]
-
 _log = logging.getLogger("edgewater.lake")
 
 

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.user_transactions.minute_rebuild import MinuteRebuild
 
-__all__ = ["MinuteStorer"]
-
 _FIRST_PAUSE_S = 60.0
 _PAUSE_S_MAX = 3600.0
 _RENEWAL_INTERVAL_S = 60.0

@@ -15,8 +15,6 @@ from lake.tables.schema import STORED_HOURS
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["INTERVAL_S", "Density", "DensityWatch"]
-
 INTERVAL_S = 300.0
 
 _DENSE_READINGS_PER_MINUTE = 4

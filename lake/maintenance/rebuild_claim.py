@@ -18,8 +18,6 @@ from edgewater.protocol.decoding_types import prepare_type
 from lake.tables.minute_view import Positions
 from lake.transaction_log.lease import get_process_identity, get_process_namespace, process_is_gone
 
-__all__ = ["CLAIM_POSITION", "RebuildClaim", "read_claim"]
-
 CLAIM_POSITION = "readings_1m/rebuild", 0
 
 _LIFETIME_US = 900_000_000

@@ -11,8 +11,6 @@ from typing import Any
 
 from edgewater.status.notices import Notice
 
-__all__ = ["MaintenanceReport", "TableSize"]
-
 
 @dataclass(frozen=True, slots=True)
 class TableSize:

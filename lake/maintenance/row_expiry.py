@@ -50,8 +50,6 @@ from lake.transaction_log.records import File
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["REMOVES_MAX", "RetentionEnforcer"]
-
 REMOVES_MAX = 10_000
 
 _INTERVAL_S = 60.0

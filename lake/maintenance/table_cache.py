@@ -28,8 +28,6 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Column
 
-__all__ = ["RELOAD_COMMITS", "RELOAD_INTERVAL_S", "CachedTable", "TableCache"]
-
 RELOAD_COMMITS = 4
 RELOAD_INTERVAL_S = 10.0
 

@@ -13,8 +13,6 @@ from collections.abc import Callable
 
 from edgewater.system.clock import Clock
 
-__all__ = ["CALM_SHARE", "DOUBLING_S", "SLEEP_S_MAX", "MaintenanceThrottle"]
-
 CALM_SHARE = 0.2
 DOUBLING_S = 10.0
 SLEEP_S_MAX = 10.0

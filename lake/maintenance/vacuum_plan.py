@@ -29,8 +29,6 @@ from lake.stores import paths
 from lake.transaction_log.file_liveness import FileClassifier, FileState
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["ABORTS_MAX", "VacuumPlan", "plan_vacuum"]
-
 ABORTS_MAX = 1000
 
 

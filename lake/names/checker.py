@@ -23,15 +23,6 @@ from lake.tables.schema import BUILTIN_TABLES, HOURS, STORED_HOURS
 from .readings import ReadingNames
 from .references import Kind, Reference, list_queryable_tables
 
-__all__ = [
-    "READING_KINDS",
-    "NameChecker",
-    "check_names",
-    "find_literal_patterns",
-    "list_stream_tables",
-    "looks_like_pattern",
-]
-
 _CHARACTERS_MAX = 130
 READING_KINDS = (Kind.READING, Kind.TEXT_READING, Kind.ANY_READING, Kind.WIDE_COLUMN)
 _STREAM_KINDS = (Kind.STREAM, Kind.STREAM_TABLE)

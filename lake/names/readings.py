@@ -15,8 +15,6 @@ from edgewater.errors import EdgewaterError
 from lake.query.caches.distinct_values import distinct_values
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ReadingNames"]
-
 _log = logging.getLogger("edgewater.names")
 
 FILES_MAX = 256

@@ -19,15 +19,6 @@ from lake.tables.schema import BUILTIN_TABLES
 from lake.views.all_readings_view import READINGS_ALL
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = [
-    "Kind",
-    "Reference",
-    "is_missing_name_error",
-    "list_query_references",
-    "list_queryable_tables",
-    "list_retention_references",
-]
-
 
 class Kind(Enum):
     """The kinds of things that a name can be required to match."""

@@ -20,8 +20,6 @@ from lake.tables.sql_quoting import quote_identifier, quote_literal
 
 from .readings import FILES_MAX
 
-__all__ = ["SenderIndex"]
-
 ROWS_MAX = 20_000_000
 SUMMARY_ROWS_MIN = 100_000
 _LIMITS = QueryLimits(None, 500_000_000, threads=1)

@@ -17,8 +17,6 @@ from .references import Reference
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["NameWatch"]
-
 _log = logging.getLogger("edgewater.names")
 
 INTERVAL_S = 3.0

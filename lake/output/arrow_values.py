@@ -12,8 +12,6 @@ from itertools import accumulate
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["concatenate", "make_floats", "make_integers", "make_text", "make_texts"]
-
 
 def make_integers(numbers: Iterable[int]) -> pa.Int64Array:
     """Return an array of 64-bit integers."""

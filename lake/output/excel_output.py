@@ -30,8 +30,6 @@ from lake.output.output_formats import convert_for_csv, format_duration
 from lake.stores.spill import spill_folder
 from lake.tables.large_values import is_large_type
 
-__all__ = ["CELL_CHARACTERS_MAX", "COLUMNS_MAX", "ROWS_MAX", "write_excel"]
-
 ROWS_MAX = 1_048_575
 """A sheet has one more row, which is the header."""
 COLUMNS_MAX = 16_384

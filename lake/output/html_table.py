@@ -16,8 +16,6 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text
 from lake.output.output_formats import format_cells, is_number
 
-__all__ = ["format_html_table"]
-
 ROWS_MAX = 40
 COLUMNS_MAX = 100
 CELL_CHARACTERS_MAX = 200

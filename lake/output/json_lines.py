@@ -16,8 +16,6 @@ import pyarrow.compute as pc
 from edgewater.errors import RejectError, quote_value
 from lake.output.arrow_values import concatenate, make_floats, make_text, make_texts
 
-__all__ = ["EncodedColumn", "encode_column", "join_lines", "to_json_value", "to_python_values"]
-
 _TEXT = pa.large_string()
 _JOINED_BYTES_MAX = 4_000_000
 """Each line repeats the names, so the lines can be far larger than the columns."""

@@ -25,20 +25,6 @@ from lake.output.json_lines import encode_column, join_lines, to_json_value, to_
 from lake.output.time_texts import format_timestamps
 from lake.output.value_summaries import summarize_column
 
-__all__ = [
-    "FORMULA_CHARACTERS",
-    "ROWS_PER_CHUNK",
-    "check_decimal_digits",
-    "convert_for_csv",
-    "format_cells",
-    "format_duration",
-    "is_number",
-    "list_json_columns",
-    "write_csv",
-    "write_json",
-    "write_parquet",
-]
-
 ROWS_PER_CHUNK = 10_000
 FORMULA_CHARACTERS = "=+-@\t\r\n＝＋－＠"  # noqa: RUF001 - spreadsheets also accept the full-width signs
 """OWASP's list: https://owasp.org/www-community/attacks/CSV_Injection"""

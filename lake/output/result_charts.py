@@ -25,8 +25,6 @@ from edgewater.text.tables import display_width, escape_text, pad_to_width, trun
 from lake.output.output_formats import format_cells, is_number
 from lake.output.terminal_plots import render_bar_chart, render_column_chart
 
-__all__ = ["BARS_MAX", "CHARTS_MAX", "render_charts"]
-
 CHARTS_MAX = 12
 BARS_MAX = 50
 _WIDTH_MIN = 20

@@ -12,8 +12,6 @@ from collections.abc import Sequence
 from edgewater.text.numbers import format_number, format_pair
 from edgewater.text.tables import display_width
 
-__all__ = ["render_bar_chart", "render_column_chart"]
-
 _EIGHTHS = " ▁▂▃▄▅▆▇█"
 _ASCII = " ...::::#"
 _PARTS = " ▏▎▍▌▋▊▉█"

@@ -17,8 +17,6 @@ import pyarrow.compute as pc
 from edgewater.system.zone_rules import load_zone
 from lake.output.arrow_values import concatenate, make_integers, make_text, make_texts
 
-__all__ = ["format_timestamps", "shift_to_zone"]
-
 _TEXT = pa.large_string()
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)

@@ -8,8 +8,6 @@ import pyarrow as pa
 
 from lake.tables.large_values import is_bytes_type, is_list_type
 
-__all__ = ["find_picture_format", "is_float_array", "summarize_array", "summarize_bytes", "summarize_column"]
-
 _SIGNATURES = {b"\xff\xd8\xff": "JPEG", b"\x89PNG\r\n\x1a\n": "PNG"}
 _WHOLE_NUMBERS_MAX = 16
 _WHOLE_BYTES_MAX = 1024

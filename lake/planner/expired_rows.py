@@ -18,13 +18,6 @@ from lake.tables.schema import HOURS, STORED_HOURS
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "explain_expired_time",
-    "find_complete_from_s",
-    "find_hours_complete_from_s",
-    "format_local_time",
-]
-
 _AGGREGATES = {READINGS: (MINUTES, HOURS), MINUTES: (HOURS,)}
 
 

@@ -34,8 +34,6 @@ from lake.views.all_readings_view import READINGS_ALL
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["add_note", "explain_expired", "list_inputs"]
-
 
 def explain_expired(
     snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, limits: QueryLimits

@@ -11,8 +11,6 @@ from lake.snapshots.catalog import list_upstream_names
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["NOT_UPDATED", "explain_halted"]
-
 NOT_UPDATED = "is not being updated"
 
 

@@ -31,8 +31,6 @@ from lake.views.wide_selection import select_wide_columns
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["prepare_query", "resolve_names", "start_time_limit"]
-
 _HAS_FILTER = re.compile(r"\bwhere\b", re.IGNORECASE)
 _LISTS_TABLES = re.compile(r"\b(show\s+(all\s+)?tables|information_schema|duckdb_(views|columns))\b", re.IGNORECASE)
 _SHOW_TABLES = re.compile(r"\s*(show\s+(?:all\s+)?tables)[\s;]*", re.IGNORECASE)

@@ -22,8 +22,6 @@ from lake.snapshots.merged_table import MergedTable
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["find_needed_devices"]
-
 
 def find_needed_devices(
     snapshot: InternalSnapshot, sql: str, parameters: QueryParameters | None, merged: Sequence[MergedTable]

@@ -37,8 +37,6 @@ from lake.views.latest_view import LATEST
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["NeededTimes"]
-
 (_ALL_TIMES,) = EVERYTHING
 _OTHER_ZONE = Shift(-ZONE_MARGIN_US, ZONE_MARGIN_US)
 

@@ -25,8 +25,6 @@ from lake.query.syntax.syntax_tree import (
     walk_syntax_tree,
 )
 
-__all__ = ["allow_second_reads"]
-
 _HOLDING_MACROS = ("resample", "time_weighted_avg", "time_in_state")
 _SECOND_INPUT = "rows_again"
 _COPY_SUFFIX = "_edgewater_again"

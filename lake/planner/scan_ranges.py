@@ -22,8 +22,6 @@ from lake.query.relations import SQL_TYPES, Relation
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = ["Filter", "Select", "split_into_ranges"]
-
 RANGE_BYTES = 48_000_000
 _SAMPLES_PER_RANGE = 256
 """With this many, the size of a range varies by about 6 %."""

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from lake.query.relations import Relation
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["describe_table", "explain_expired_scan", "is_computed", "prepare_scan", "prepare_scan_ranges"]
-
 _Condition = tuple[str, str, object]
 """A column, an operator and a value."""
 

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from lake.query.query_sequence import PreparedQuery
     from lake.snapshots.internal_snapshot import InternalSnapshot, MergedViews
 
-__all__ = ["SnapshotPlanner"]
-
 
 class SnapshotPlanner:
     """Implements `QueryPlanner` with `name_resolution.py`, `scans.py` and `derived/merging.py`."""

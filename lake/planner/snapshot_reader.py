@@ -16,8 +16,6 @@ from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState
 from lake.uncommitted.uncommitted_access import UncommittedAccess
 
-__all__ = ["SnapshotReader"]
-
 
 class _LatestTables(NamedTuple):
     """The latest snapshot of `log_state` while its last record has this `number`."""

@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
     from lake.snapshots.merged_table import MergedTable
 
-__all__ = ["CLOCK_AHEAD_US", "CLOCK_BEHIND_US", "FILES_MAX", "ROWS_MIN", "restrict_times"]
-
 _HOUR_US = 60 * MINUTE_US
 _DAY_US = 24 * _HOUR_US
 

@@ -28,8 +28,6 @@ from lake.query.limits import QueryLimits, QuerySize
 from lake.query.result import BatchStream
 from lake.query.turns import large_queries
 
-__all__ = ["count_lost_s", "read_ahead", "run_attempts", "stream_attempts"]
-
 _AHEAD_ROWS = 65_536
 _AHEAD_BYTES = 8_000_000
 _LACK_OF_ROOM = re.compile(

@@ -8,8 +8,6 @@ import pyarrow as pa
 
 from lake.query.errors import QueryTooLargeError
 
-__all__ = ["TRANSFER_ROW_BYTES_MAX", "estimate_text_bytes", "split_for_text", "split_for_transfer"]
-
 TRANSFER_BYTES_MAX = 8_000_000
 TRANSFER_ROW_BYTES_MAX = 100_000_000
 TEXT_BYTES_MAX = 64_000_000

@@ -32,19 +32,6 @@ from typing import Any
 from lake.query.deadline import defer_ctrl_c
 from lake.stores.spill import is_unused, reserve_spill_path, share_spill_folder
 
-__all__ = [
-    "AGE_MAX_S",
-    "CACHED_DATABASES_MAX",
-    "IDLE_MAX_S",
-    "BorrowedDatabase",
-    "borrow_database",
-    "close_cached_databases",
-    "close_idle_databases",
-    "is_stateless_query",
-    "open_shared_cursor",
-    "start_closing_idle_databases",
-]
-
 CACHED_DATABASES_MAX = 4
 AGE_MAX_S = 60.0
 """DuckDB keeps the footer of every file that an instance has read, 19 kB or more, even after the file is deleted. A

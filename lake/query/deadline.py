@@ -15,8 +15,6 @@ from typing import Protocol, Self
 
 from edgewater.system.processes.stop_signals import is_ctrl_c_an_interrupt
 
-__all__ = ["Interruptible", "QueryDeadline", "defer_ctrl_c"]
-
 _POLL_INTERVAL_S = 0.02
 
 

@@ -20,26 +20,6 @@ from lake.query.syntax.analysis import analyze_query
 from lake.tables.own_tables import STATE_TABLES
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = [
-    "NAMES_MAX",
-    "NotOneSelectError",
-    "QueryCancelledError",
-    "QueryTimeoutError",
-    "QueryTooLargeError",
-    "QueryValueError",
-    "UnknownColumnError",
-    "UnknownFunctionError",
-    "UnknownTableError",
-    "build_query_error",
-    "build_timeout_error",
-    "choose_query_remedy",
-    "explain_query_error",
-    "find_unknown_table",
-    "is_out_of_memory",
-    "is_value_error",
-    "summarize_error",
-]
-
 NAMES_MAX = 40
 
 _UNKNOWN_TABLE = re.compile(r"Table with name \"?(.+?)\"? does not exist!")

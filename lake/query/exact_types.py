@@ -12,8 +12,6 @@ from collections.abc import Sequence
 
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["build_exact_projection"]
-
 _REPLACEMENTS = {"UHUGEINT": "HUGEINT", "BIGNUM": "VARCHAR", "BIT": "VARCHAR"}
 _QUOTED_TEXT_OR_TYPE = re.compile(r""""[^"]*"|'[^']*'|\b\w+\b(?! )""")
 """In a nested type, a word that is followed by a space is the name of a field."""

@@ -10,8 +10,6 @@ from enum import StrEnum
 from edgewater.errors import RejectError
 from edgewater.system.processes.machine_memory import read_memory_bytes
 
-__all__ = ["MEMORY_BYTES_MIN", "QueryLimits", "QuerySize"]
-
 MEMORY_BYTES_MIN = 64_000_000
 
 

@@ -17,8 +17,6 @@ from edgewater.limits import MIB
 from edgewater.system.processes.machine_memory import has_free_swap, read_free_memory, read_memory_bytes
 from lake.query.limits import MEMORY_BYTES_MIN, QueryLimits, QuerySize
 
-__all__ = ["LARGE_MACHINE_BYTES", "is_machine_small", "is_memory_exhausted", "plan_attempts"]
-
 LARGE_MACHINE_BYTES = 3584 * MIB
 """This holds the services, three panels and a refresh at their limits. A board with 4 GB reports a little more."""
 _SERVICES_BYTES = 700_000_000

@@ -17,8 +17,6 @@ from lake.stores.small_files import read_small_files
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column
 
-__all__ = ["open_dataset"]
-
 
 def open_dataset(
     locations: Sequence[str], columns: Iterable[Column], filesystem: pyarrow.fs.FileSystem

@@ -22,8 +22,6 @@ import msgspec
 from edgewater.errors import RejectError, quote_value
 from lake.query.fixed_interval import FixedInterval
 
-__all__ = ["Parameter", "decode_parameters", "encode_parameters"]
-
 _MICROSECOND = timedelta(microseconds=1)
 _SCALARS: dict[str, tuple[Any, Callable[[Any], str], Callable[[str], object]]] = {
     "null": (type(None), lambda _: "", lambda _: None),

@@ -24,8 +24,6 @@ from lake.query.engine import (
     stream_query,
 )
 
-__all__ = ["PreparedQuery", "run_sequence", "stream_sequence"]
-
 
 class PreparedQuery(NamedTuple):
     """The arguments with which the engine runs a query, in the order of `run_query()`."""

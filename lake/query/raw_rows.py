@@ -10,8 +10,6 @@ from lake.query.engine import Relation
 from lake.tables.aggregate import is_mergeable
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["convert_to_utc", "raw_rows_source", "rechunk_batches"]
-
 
 def raw_rows_source(relation: Relation) -> str:
     """Return a FROM clause item that gives the stored, unmerged rows under the table's own name."""

@@ -16,17 +16,6 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = [
-    "SQL_TYPES",
-    "Relation",
-    "build_unreadable_view",
-    "build_view_definitions",
-    "dataset_name",
-    "escape_glob",
-    "list_view_names",
-    "rows_name",
-]
-
 SQL_TYPES = {
     "boolean": "BOOLEAN",
     "byte": "TINYINT",

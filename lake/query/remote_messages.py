@@ -30,25 +30,6 @@ from lake.query.timestamps import MissingZoneError
 
 from .parameters import Parameter
 
-__all__ = [
-    "END_KEY",
-    "MEDIA_TYPE",
-    "NOTE_KEY",
-    "ROUTE",
-    "SNAPSHOT_KEPT_S",
-    "Command",
-    "CountRows",
-    "DescribeTable",
-    "Open",
-    "Query",
-    "Scan",
-    "TakeSnapshot",
-    "decode_error",
-    "decode_request",
-    "encode_error",
-    "encode_request",
-]
-
 VERSION = 1
 ROUTE = "/api/arrow"
 MEDIA_TYPE = "application/vnd.apache.arrow.stream"

@@ -22,8 +22,6 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import escape_text, format_table
 from lake.output.output_formats import check_decimal_digits, format_cells, is_number, write_csv, write_json
 
-__all__ = ["BatchStream", "Result"]
-
 _ROWS_PRINTED = 40
 _DAY_US = 86_400_000_000
 _HUGEINT = pa.decimal128(38, 0)

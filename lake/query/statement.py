@@ -19,16 +19,6 @@ from lake.query.syntax.hidden_writes import reject_hidden_writes
 from lake.stores.retries import pace_attempts, to_outage_error
 from lake.tables.large_values import READ_ROWS
 
-__all__ = [
-    "BATCH_ROWS",
-    "FileStatement",
-    "InternalStatement",
-    "QueryParameters",
-    "Statement",
-    "describe_statements",
-    "remove_semicolons",
-]
-
 BATCH_ROWS = 1_000_000
 _LARGE_BATCH_BYTES = 8_000_000
 """A batch with arrays or bytes ends at this size, because even a few thousand pictures take a gigabyte."""

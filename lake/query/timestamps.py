@@ -10,16 +10,6 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.system.zone_rules import load_zone
 from edgewater.text.durations import Purpose, match_duration
 
-__all__ = [
-    "MissingZoneError",
-    "format_time_option",
-    "is_local_time",
-    "parse_deletion_time",
-    "parse_point_in_time",
-    "parse_time_option",
-    "parse_timestamp",
-]
-
 _DATE = re.compile(r"\d{4}-\d\d-\d\d")
 # `fromisoformat()` alone would take `2026-03-01+01:00` for one o'clock, and some Unix times for the 18th century.
 _WALL_TIME = re.compile(rf"{_DATE.pattern}([Tt ][\d:.,]+)?")

@@ -15,8 +15,6 @@ from contextlib import contextmanager
 
 from lake.query.errors import QueryCancelledError
 
-__all__ = ["WAIT_MAX_S", "TurnQueue", "large_queries"]
-
 WAIT_MAX_S = 300.0
 _CANCEL_POLL_S = 0.05
 

@@ -25,8 +25,6 @@ from lake.tables.schema import JOB_CATALOG, JOB_TABLES
 from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
 
-__all__ = ["CatalogChange", "change_catalog"]
-
 _TIMEOUT_S = 60.0
 
 

@@ -24,8 +24,6 @@ from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.regions import Region
 
-__all__ = ["RANGE_ROWS_MAX", "Part", "find_device_ranges"]
-
 RANGE_ROWS_MAX = 20_000_000
 """As many as a merge reads. A range reads a row group of each file, so smaller ones would waste most of their reads."""
 _SAMPLES_PER_RANGE = 256

@@ -19,8 +19,6 @@ from lake.tables.own_tables import FROM_STREAM_SQL, OWN_TABLES, STATE_TABLES, ha
 from lake.user_transactions.commit import TableEdits, commit_pending_rows
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = ["check_drop", "describe_drop", "drop_table"]
-
 
 def check_drop(snapshot: InternalSnapshot, table: str) -> None:
     """Raise RejectError if `table` does not exist, is not the user's own, or is needed by a job."""

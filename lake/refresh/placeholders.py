@@ -21,8 +21,6 @@ from lake.transaction_log.log_state import DROPPED
 from lake.user_transactions.commit import TableEdits
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = ["create_placeholders", "is_placeholder"]
-
 
 def is_placeholder(snapshot: InternalSnapshot, table: str) -> bool:
     """Return True if `table` has the columns of a stream, and nothing has been written to it since it got them."""

@@ -18,17 +18,6 @@ from lake.tables.schema import JOB_MEMORY
 from lake.transaction_log.log_state import DROPPED
 from lake.user_transactions.commit import TableEdits
 
-__all__ = [
-    "Release",
-    "drop_rows",
-    "fence_table",
-    "forget_table",
-    "read_release",
-    "read_released_progress",
-    "release_table",
-    "resume_table",
-]
-
 
 class Release(msgspec.Struct, frozen=True):
     """The last catalog entry of a table, and its encoded progress by slot."""

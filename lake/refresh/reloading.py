@@ -18,8 +18,6 @@ from lake.tables.schema import columns_from_schema
 from lake.user_transactions.commit import commit_pending_rows
 from lake.user_transactions.transaction import transact
 
-__all__ = ["may_have_been_loaded", "reload_table"]
-
 _ATTEMPTS_MAX = 5
 _TIMEOUT_S = 60.0
 

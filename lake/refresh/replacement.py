@@ -19,8 +19,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.tables.staging import PositionUpdate, Removal
 from lake.transaction_log.regions import Region, intersect_regions
 
-__all__ = ["Replacement", "commit_replacements", "plan_replacement"]
-
 _NEW_ROWS = "recomputed rows"
 _SURPLUS = "edgewater surplus"
 

@@ -55,15 +55,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Regi
 from .device_ranges import Part, find_device_ranges
 from .replacement import Replacement, commit_replacements, plan_replacement
 
-__all__ = [
-    "ERROR_CHARACTERS_MAX",
-    "INTERVAL_S",
-    "PAUSE_S_MAX",
-    "EngineContext",
-    "StoredTable",
-    "refresh_without_holding",
-]
-
 INTERVAL_S = 60.0
 ERROR_CHARACTERS_MAX = 1000
 PAUSE_S_MAX = 1200.0

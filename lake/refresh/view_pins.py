@@ -14,8 +14,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.views.wide_selection import select_wide_columns
 from lake.views.wide_usage import needs_all_columns
 
-__all__ = ["record_view_pins"]
-
 
 def record_view_pins(lake: Commits, snapshot: InternalSnapshot) -> None:
     """Pin the columns that each view uses in `snapshot`, if it works there. Commit only if that changes anything.

@@ -18,8 +18,6 @@ from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.tls.certificate_names import CONSOLE_SERVICE
 from edgewater.tls.server_check import create_anonymous_context
 
-__all__ = ["CA_VARIABLE", "PASSWORD_VARIABLE", "USER_VARIABLE", "ConsoleAddress", "parse_address"]
-
 USER_VARIABLE = "EDGEWATER_USER"
 PASSWORD_VARIABLE = "EDGEWATER_PASSWORD"  # noqa: S105 - the name of the variable
 CA_VARIABLE = "EDGEWATER_CA"

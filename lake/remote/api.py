@@ -42,8 +42,6 @@ from lake.snapshots.time_travel import parse_snapshot_selector
 from .address import ConsoleAddress
 from .transport import RemoteStream, send_command
 
-__all__ = ["RemoteLake", "RemoteSnapshot", "RemoteTable"]
-
 
 class RemoteLake(Lake):
     """A lake on another machine, as returned by `edgewater.open("https://...")`. Threads may share one instance."""

@@ -27,8 +27,6 @@ from lake.query.remote_messages import END_KEY, MEDIA_TYPE, NOTE_KEY, ROUTE, Com
 
 from .address import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE, ConsoleAddress
 
-__all__ = ["RemoteStream", "send_command"]
-
 CONNECT_TIMEOUT_S = 15.0
 READ_TIMEOUT_S = 120.0
 _ERROR_BYTES_MAX = 1 << 20

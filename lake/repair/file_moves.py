@@ -11,8 +11,6 @@ from edgewater.system.files.durable_copies import PIECE_BYTES
 from lake.stores import paths
 from lake.stores.storage import Storage, to_retry_error
 
-__all__ = ["list_set_aside_files", "replace_file", "set_aside"]
-
 
 def replace_file(storage: Storage, path: str, source: BinaryIO) -> None:
     """Give `path` the content of `source`, atomically and durably. Raise RetryError if the storage fails."""

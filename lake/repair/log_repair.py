@@ -31,8 +31,6 @@ from lake.transaction_log.log_files import correct_flipped_bit, find_missing_rec
 from lake.transaction_log.log_state import LakeParameters, LogState, get_columns_by_table
 from lake.transaction_log.records import RECORD_FORMAT, VERSION, Record, decode_record
 
-__all__ = ["load_intact_checkpoint", "read_or_empty", "recover_identity", "recover_log", "roll_back"]
-
 _APPLICATION_ID = re.compile(rb'"appId":"edgewater/([0-9a-f]{32})"')
 
 

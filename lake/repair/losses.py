@@ -18,8 +18,6 @@ from lake.transaction_log.invalidations import find_device_column, find_time_axi
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, EVERYTHING, Span
 
-__all__ = ["LOSSES", "Loss", "build_loss_rows", "describe_data_file"]
-
 LOSSES = "edgewater_losses"
 
 _TIMESTAMP = pa.timestamp("us", tz="UTC")

@@ -26,8 +26,6 @@ from lake.tables.staging import Removal
 from lake.transaction_log.regions import BEFORE_ALL, Region, Span, merge_spans
 from lake.user_transactions.minute_rollup import read_readings_cutoff
 
-__all__ = ["build_minute_condition", "find_lost_devices", "has_stored_minutes", "plan_minute_repair"]
-
 _RANGES_MAX = 32
 """More losses are merged into this many ranges of time, for all devices, because a condition has a maximum length."""
 

@@ -11,8 +11,6 @@ from lake.repair.row_sets import RowSet, RowWorkspace
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.minute_view import MINUTES
 
-__all__ = ["MinuteProof"]
-
 _MINUTE = "date_trunc('minute', ts)"
 _COUNTED = f"value IS NOT NULL AND {UNSET_CLOCK} IS NULL"
 _COLUMNS = f"device, name, ts, value, {UNSET_CLOCK}"

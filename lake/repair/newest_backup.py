@@ -21,8 +21,6 @@ from lake.backup import find_damage
 from lake.stores.location import LAKE_SUBFOLDER
 from lake.transaction_log.identity import open_storage, read_identity
 
-__all__ = ["MANIFEST", "BackupRecord", "check_backup_tables", "find_newest_backup", "record_backup"]
-
 MANIFEST = "backup.json"
 _RECORD_FILE = "run/last-backup"
 

@@ -59,8 +59,6 @@ from lake.transaction_log.records import Decision, File, TableChange
 from lake.transaction_log.regions import AFTER_ALL, Span
 from lake.user_transactions.commit import back_off, publish_all
 
-__all__ = ["repair_lake"]
-
 _ATTEMPTS_MAX = 10
 
 

@@ -46,8 +46,6 @@ from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.invalidations import find_device_column, find_time_axis
 from lake.transaction_log.regions import BEFORE_ALL, Region, merge_spans
 
-__all__ = ["Recovery", "find_lost_rows"]
-
 
 @dataclass(frozen=True, slots=True)
 class Recovery:

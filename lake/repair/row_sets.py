@@ -21,8 +21,6 @@ from lake.tables.parquet_writer import write_parts
 from lake.tables.schema import arrow_schema, conform_rows
 from lake.transaction_log.records import Column
 
-__all__ = ["RowSet", "RowWorkspace"]
-
 
 @dataclass(frozen=True, slots=True)
 class RowSet:

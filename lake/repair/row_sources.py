@@ -17,8 +17,6 @@ from lake.stores.storage import Storage
 from lake.tables.delta_files import read_version
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["EarlierVersion", "RowSources", "find_row_sources"]
-
 
 @dataclass(frozen=True, slots=True)
 class EarlierVersion:

@@ -15,8 +15,6 @@ from lake.tables.staging import PositionUpdate, read_blob
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, JobState, Record
 
-__all__ = ["carry_erasures"]
-
 
 def carry_erasures(storage: Storage, state: LogState, later_records: Iterable[Record]) -> list[PositionUpdate]:
     """Return the updates of `state` that keep all later tombstones, and list the devices to erase again.

@@ -35,14 +35,6 @@ from lake.transaction_log.records import RemovedFile
 from lake.transaction_log.regions import BEFORE_ALL, EVERYTHING, Region, clip_region, merge_spans
 from lake.user_transactions.commit import commit_and_publish
 
-__all__ = [
-    "explain_consequence",
-    "get_doubtful_path",
-    "replace_recovered_files",
-    "write_off_data_files",
-    "write_off_states",
-]
-
 _NO_REMOVAL = Removal((), deleted=())
 
 

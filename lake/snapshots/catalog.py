@@ -12,22 +12,6 @@ from edgewater.protocol.streams import PARTIALS_SUFFIX
 from lake.tables.schema import JOB_CATALOG
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = [
-    "CATALOG_POSITION",
-    "KIND_NAMES",
-    "CatalogEntry",
-    "Kind",
-    "decode_catalog",
-    "encode_catalog",
-    "find_job_id",
-    "find_owners",
-    "find_reader_kinds",
-    "find_readers",
-    "find_view_zone",
-    "list_upstream_names",
-    "sort_by_dependency",
-]
-
 Kind = Literal["view", "batch", "stored", "final", "keyed", "paused"]
 """A definition is `paused` if migration found that its table has another writer. Nothing runs it."""
 KIND_NAMES = {

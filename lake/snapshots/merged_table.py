@@ -13,8 +13,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import Region
 
-__all__ = ["MergedTable", "name_stored_rows"]
-
 
 @dataclass(frozen=True, slots=True)
 class MergedTable:

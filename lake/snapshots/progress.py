@@ -34,25 +34,6 @@ from lake.transaction_log.log_state import PositionState
 from lake.transaction_log.regions import BEFORE_ALL, Region
 from lake.uncommitted.uncommitted_rows import encode_arrow_stream
 
-__all__ = [
-    "CARRY",
-    "DEFINITION",
-    "REFRESH",
-    "REFUSED",
-    "RELEASED",
-    "RETENTION",
-    "SLOTS",
-    "WAITS",
-    "Backfill",
-    "KeyBacklog",
-    "Progress",
-    "ProgressStore",
-    "Retention",
-    "Wait",
-    "find_slot",
-    "list_step_positions",
-]
-
 SLOTS = 16
 REFRESH = "/refresh"
 CARRY = "/carry"

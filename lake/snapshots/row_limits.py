@@ -10,8 +10,6 @@ from lake.tables.schema import arrow_schema
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["limit_rows_by_bytes"]
-
 
 def limit_rows_by_bytes(snapshot: InternalSnapshot, table: str, rows_max: int, bytes_max: int) -> int:
     """Return `rows_max`, or fewer if `table` has arrays or bytes and that many average rows exceed `bytes_max`.

@@ -23,8 +23,6 @@ from lake.query.query_sequence import PreparedQuery, run_sequence, stream_sequen
 if TYPE_CHECKING:
     from lake.snapshots.merged_table import MergedTable
 
-__all__ = ["SnapshotRead"]
-
 
 class SnapshotRead:
     """One query or scan, whose result is the results of `queries` in turn."""

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from lake.query.result import Result
     from lake.snapshots.internal_snapshot import Table
 
-__all__ = ["SnapshotSource"]
-
 
 class SnapshotSource(Protocol):
     """Answers the calls of a `Snapshot`, which documents them. `InternalSnapshot` and `RemoteSnapshot` implement it."""

@@ -13,8 +13,6 @@ from lake.query.timestamps import MissingZoneError, parse_point_in_time, parse_t
 from lake.snapshots.snapshot_files import TableVersion
 from lake.transaction_log.log_state import LogState, PublishedSnapshot, TableState
 
-__all__ = ["format_record_time", "parse_snapshot_selector", "resolve_snapshot"]
-
 
 def parse_snapshot_selector(text: str, now_us: int, timezone: str = "UTC") -> int | datetime:
     """Parse a bare number as a transaction, and anything else as a point in time such as `10 minutes ago`.

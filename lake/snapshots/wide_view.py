@@ -21,18 +21,6 @@ from edgewater import limits
 from edgewater.errors import quote_value
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = [
-    "NAMES_MAX",
-    "WIDE",
-    "WideColumn",
-    "apply_pins",
-    "count_column",
-    "is_named",
-    "select_readings",
-    "wide_columns",
-    "wide_sql",
-]
-
 WIDE = "wide"
 """The name of the view. A table of that name hides it."""
 NAMES_MAX = 1000

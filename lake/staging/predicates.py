@@ -33,15 +33,6 @@ from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = [
-    "CHARACTERS_MAX",
-    "RowPredicate",
-    "check_intervals",
-    "find_candidate_files",
-    "get_query_limits",
-    "parse_predicate",
-]
-
 CHARACTERS_MAX = 100_000
 
 _NUMERIC_TYPES = ("byte", "short", "integer", "long", "float", "double")

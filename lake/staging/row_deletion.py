@@ -32,8 +32,6 @@ from lake.transaction_log.invalidations import find_device_column, find_time_axi
 from lake.transaction_log.records import Column, RemovedFile
 from lake.transaction_log.regions import EVERYTHING, Region, merge_spans
 
-__all__ = ["BYTES_MAX", "ROWS_MAX", "RowDeletion", "get_filterable_columns", "plan_deletion"]
-
 ROWS_MAX = 1_048_576
 BYTES_MAX = 64 * MIB
 

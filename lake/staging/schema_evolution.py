@@ -19,8 +19,6 @@ from lake.query.raw_rows import raw_rows_source
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["WIDENED_BYTES_MAX", "check_widening"]
-
 WIDENED_BYTES_MAX = 1024 * MIB
 _EXACT_MAX = 1 << 53
 

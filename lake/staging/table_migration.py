@@ -36,17 +36,6 @@ from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import FILES_MAX, Column, Decision, File, RemovedFile, TableChange
 from lake.transaction_log.schema_rules import evolve_schema
 
-__all__ = [
-    "ROUNDS_MAX",
-    "LiveTable",
-    "SourceFile",
-    "WideningTransaction",
-    "describe_files",
-    "get_live_tables",
-    "group_files",
-    "locate_verified_files",
-]
-
 ROUNDS_MAX = 100
 _BATCH_ROWS = 8192
 

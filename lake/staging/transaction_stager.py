@@ -24,8 +24,6 @@ from lake.transaction_log.records import Column, JobState
 if TYPE_CHECKING:
     from lake.tables.staging import PositionUpdate, PreparedTransaction, Removal
 
-__all__ = ["TransactionStager"]
-
 _CACHED_REJECTIONS_MAX = 64
 
 

@@ -55,8 +55,6 @@ from lake.stores.store_filesystem import StoreFileSystem
 if TYPE_CHECKING:
     from obstore.store import S3Config
 
-__all__ = ["NAMES_MAX", "PARTS_AT_ONCE", "PART_BYTES", "SPOOL_BYTES_MAX", "ObjectStorage"]
-
 NAMES_MAX = 1_000_000
 SPOOL_BYTES_MAX = 16 * MIB
 PART_BYTES = 8 * MIB

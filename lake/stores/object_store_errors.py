@@ -14,8 +14,6 @@ import re
 from edgewater.errors import StopError, redact_url
 from lake.stores.object_store_url import StoreAddress
 
-__all__ = ["REASON_CHARACTERS_MAX", "explain_unreachable", "summarize_store_error", "to_permanent_error"]
-
 REASON_CHARACTERS_MAX = 400
 
 _DOCUMENT = re.compile(r"(?:<\?xml[^>]*\?>\s*)?<Error\b.*?(?:</Error>|\Z)", re.DOTALL)

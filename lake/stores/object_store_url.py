@@ -19,17 +19,6 @@ from urllib.parse import urlsplit
 
 from edgewater.errors import StopError, quote_value
 
-__all__ = [
-    "BACKOFF_FIRST_S",
-    "BACKOFF_MAX_S",
-    "CONNECT_TIMEOUT_S",
-    "PREFIX_BYTES_MAX",
-    "REQUEST_TIMEOUT_S",
-    "RETRY_S",
-    "StoreAddress",
-    "is_url",
-]
-
 PREFIX_BYTES_MAX = 512
 
 CONNECT_TIMEOUT_S = 5

@@ -20,8 +20,6 @@ from contextlib import contextmanager
 
 from edgewater.system.clock import Clock
 
-__all__ = ["INTERVAL_MAX_S", "INTERVAL_MIN_S", "PollSchedule"]
-
 _log = logging.getLogger("edgewater.lake")
 
 INTERVAL_MIN_S = 1.0

@@ -21,8 +21,6 @@ from edgewater.status.health import process_health
 from edgewater.system.backoff import Backoff
 from lake.stores.object_store_url import BACKOFF_FIRST_S, BACKOFF_MAX_S, RETRY_S
 
-__all__ = ["pace_attempts", "read_parquet", "retry_read", "to_outage_error"]
-
 _OUTAGE = re.compile(
     r"AWS Error (?:NETWORK_CONNECTION|INTERNAL_FAILURE|SERVICE_UNAVAILABLE|SLOW_DOWN|THROTTLING|REQUEST_TIMEOUT"
     r"|UNKNOWN \(HTTP status (?:408|429|5\d\d)\)) during \w+ operation[ -~]{0,200}"

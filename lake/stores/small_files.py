@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
     from pyarrow.fs import FileSystem
 
-__all__ = ["cache_small_files", "list_cached_lakes", "read_small_files"]
-
 CACHE_BYTES_MAX = 16 * MIB
 FILE_BYTES_MAX = 256 * KIB
 FILES_MAX = 64

@@ -34,8 +34,6 @@ from lake.stores import paths
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["LEFTOVER_S", "OBJECT_BYTES_MAX", "DirectoryStorage", "Storage", "to_retry_error"]
-
 OBJECT_BYTES_MAX = 1024 * MIB
 LEFTOVER_S = 3600.0
 """The age at which a temporary file counts as abandoned. Writing one takes only seconds."""

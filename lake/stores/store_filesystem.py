@@ -6,8 +6,6 @@ import pyarrow.fs
 
 from lake.stores.object_store_url import CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S, StoreAddress
 
-__all__ = ["StoreFileSystem"]
-
 _ATTEMPTS = 4
 """pyarrow waits up to 1, 2 and 4 s between them. See `retries.py` for why they are few."""
 

@@ -35,16 +35,6 @@ from lake.tables.schema import READINGS_1M
 from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.records import Column
 
-__all__ = [
-    "MergeRule",
-    "add_minutes",
-    "build_merge_sql",
-    "is_mergeable",
-    "lacks_minutes",
-    "parse_merge_rule",
-    "partials_from",
-]
-
 _KEYS = ["minute", "device", "name"]
 _ORDER = ["ts", "epoch", "seq", "row"]
 _MERGE_RULE = re.compile(r"(key|sum|min|max|mean|m2|first|last)(?:\(([a-z0-9_]+(?:, [a-z0-9_]+)*)\))?")

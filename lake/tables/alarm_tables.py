@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from lake.transaction_log.records import Column
 
-__all__ = ["ALARM_TABLES"]
-
 
 def _merged(column_type: str, *names: str, rule: str = "last(changed_at)") -> list[Column]:
     """Define columns of partial rows. By default the latest value wins."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["describe_column"]
-
 _PROVENANCE_DESCRIPTIONS = {
     "device": "the device that measured it",
     "epoch": "the producer session (one opening of the device's spool) that accepted it",

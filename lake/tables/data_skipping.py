@@ -19,8 +19,6 @@ import pyarrow.compute as pc
 
 from lake.transaction_log.records import ARRAY_TYPES, Column, File
 
-__all__ = ["PROPERTY", "bounded_in_file_list", "bounded_in_files", "eligible_columns", "parse_columns"]
-
 PROPERTY = "delta.dataSkippingStatsColumns"
 
 _UNSUPPORTED_TYPES = ("boolean", "binary", *ARRAY_TYPES)

@@ -58,8 +58,6 @@ from lake.tables.guard_file import add_guard
 from lake.transaction_log.log_state import merge_schemas
 from lake.transaction_log.records import Column, File, TableChange
 
-__all__ = ["COMMITS_BETWEEN_CHECKPOINTS", "DeltaLog"]
-
 COMMITS_BETWEEN_CHECKPOINTS = 50
 RETRIES_MAX = 20
 

@@ -31,8 +31,6 @@ from lake.tables.delta_log_cleanup import (
     parse_checkpoint_versions,
 )
 
-__all__ = ["delete_versions_before", "write_checkpoint"]
-
 
 def write_checkpoint(storage: Storage, folder: str, version: int) -> None:
     """Create a checkpoint of `version` for the table in `folder`. Raise RetryError or one of `DELTA_ERRORS`.

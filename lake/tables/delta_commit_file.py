@@ -14,8 +14,6 @@ import msgspec
 
 from lake.transaction_log.records import File, RemovedFile
 
-__all__ = ["encode_delta_commit"]
-
 
 def encode_delta_commit(
     adds: Iterable[File],

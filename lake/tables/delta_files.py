@@ -18,8 +18,6 @@ from lake.tables.delta_handle import (
     open_stored_version,
 )
 
-__all__ = ["has_skipping_columns", "read_file_list", "read_version"]
-
 
 def read_file_list(storage: Storage, folder: str, version: int) -> pa.Table:
     """Return a row for each file in a table's version, with the table's properties in the schema's metadata.

@@ -29,8 +29,6 @@ from lake.tables.delta_versions import PlannedVersion
 from lake.tables.schema import arrow_schema
 from lake.transaction_log.records import Column
 
-__all__ = ["DELTA_ERRORS", "DeltaHandle", "encode_first_version", "is_commit_conflict", "open_stored_version"]
-
 DELTA_ERRORS = (DeltaError, OSError)
 
 _NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)

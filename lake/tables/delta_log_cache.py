@@ -25,15 +25,6 @@ from weakref import WeakKeyDictionary
 from edgewater.limits import MIB
 from lake.stores.storage import Storage
 
-__all__ = [
-    "COMMITS_BETWEEN_CHECKPOINTS_REMOTE",
-    "HINT",
-    "checkpoint_name",
-    "copy_delta_log",
-    "read_checkpoint_hint",
-    "remember_file",
-]
-
 _log = logging.getLogger("edgewater.lake")
 
 COMMITS_BETWEEN_CHECKPOINTS_REMOTE = 10

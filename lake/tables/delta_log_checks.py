@@ -21,8 +21,6 @@ from lake.tables.delta_log_cleanup import (
 )
 from lake.transaction_log.records import Column
 
-__all__ = ["PublishedTable", "find_broken_versions", "find_log_problem"]
-
 
 def find_broken_versions(storage: Storage, folder: str, version: int) -> list[int]:
     """Return the versions after `version` from the first missing or truncated one on, newest first.

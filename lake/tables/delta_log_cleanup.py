@@ -18,16 +18,6 @@ from lake.stores.paths import parse_record_numbers
 from lake.stores.storage import Storage
 from lake.transaction_log.clock_jumps import GAP_US_MAX
 
-__all__ = [
-    "find_expired_log_files",
-    "find_log_files_before",
-    "find_log_files_not_needed_from",
-    "find_oldest_readable_version",
-    "find_version_at",
-    "parse_checkpoint_versions",
-    "read_modification_times",
-]
-
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint\.parquet")
 _VERSIONED_FILE = re.compile(r"(\d{20})\..+")
 

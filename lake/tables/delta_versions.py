@@ -16,8 +16,6 @@ from enum import Enum, auto
 
 from lake.transaction_log.records import Column, File, RemovedFile, TableChange
 
-__all__ = ["PlannedVersion", "merge_changes", "plan_versions"]
-
 
 class _Effect(Enum):
     APPENDS = auto()

@@ -26,16 +26,6 @@ from lake.stores.storage import Storage, to_retry_error
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = [
-    "MISSING",
-    "WRONG_CHECKSUM",
-    "DamagedFileError",
-    "build_missing_error",
-    "open_parquet_writer",
-    "verify_file",
-    "verify_local_file",
-]
-
 MISSING = "is missing"
 WRONG_CHECKSUM = "has the wrong checksum"
 

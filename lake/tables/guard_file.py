@@ -13,8 +13,6 @@ from edgewater.errors import RetryError
 from lake.stores import paths
 from lake.stores.storage import Storage
 
-__all__ = ["GUARD_TEXT", "add_guard"]
-
 # Polars' error does not name the file, so the text has to be enough for someone who finds it in the folder.
 GUARD_TEXT = b"""\
 This folder is a Delta table. Beside the table's files, it has replaced and uncommitted ones, so reading it as plain

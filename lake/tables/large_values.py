@@ -10,8 +10,6 @@ from collections.abc import Iterator
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["READ_ROWS", "has_large_values", "is_bytes_type", "is_large_type", "is_list_type", "split_by_value_bytes"]
-
 READ_ROWS = 32
 """How many rows are read at once if their size is not known yet. The largest rows that devices send then take 14 MB."""
 

@@ -11,20 +11,6 @@ from collections.abc import Iterable
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS
 from lake.transaction_log.records import Column
 
-__all__ = [
-    "CONTROLS",
-    "CONTROL_REQUESTS",
-    "CONTROL_TABLES",
-    "DEFAULT_AGES_S",
-    "FROM_STREAM_SQL",
-    "MERGED_STATE_TABLES",
-    "OWN_TABLES",
-    "RESTORED_POSITION",
-    "STATE_TABLES",
-    "has_provenance",
-    "is_usurped",
-]
-
 CONTROLS = "edgewater_controls"
 CONTROL_REQUESTS = "edgewater_control_requests"
 CONTROL_TABLES = frozenset({CONTROLS, CONTROL_REQUESTS})

@@ -39,17 +39,6 @@ from lake.transaction_log.records import File
 if TYPE_CHECKING:
     import pyarrow.parquet as pq
 
-__all__ = [
-    "EXACT_DICTIONARIES",
-    "PARTIAL_GROUP_ROWS",
-    "ROW_GROUP_ROWS",
-    "ROW_GROUP_VALUE_BYTES",
-    "STATISTIC_CHARACTERS_MAX",
-    "StatisticsCollector",
-    "write_file",
-    "write_parts",
-]
-
 ROW_GROUP_ROWS = 262_144
 ROW_GROUP_VALUE_BYTES = 8_000_000
 """The limit on the arrays and bytes in one row group, because a reader loads the whole group for one picture."""

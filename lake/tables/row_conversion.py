@@ -24,18 +24,6 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.reading_values import ABSENT_TYPES
 from lake.tables.large_values import is_list_type
 
-__all__ = [
-    "PLAIN_TYPES",
-    "Record",
-    "Rows",
-    "build_column",
-    "convert_rows",
-    "convert_to_records",
-    "decode_dictionaries",
-    "is_frame",
-    "is_pandas_frame",
-]
-
 Rows = Any
 """Rows in any of the forms that this module accepts."""
 Record = dict[str, Any]

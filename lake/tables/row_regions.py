@@ -13,15 +13,6 @@ from lake.transaction_log.invalidations import find_device_column, find_time_axi
 from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, DEVICES_MAX, Region, Span, merge_spans
 
-__all__ = [
-    "find_changed_region",
-    "find_row_region",
-    "format_time",
-    "region_condition",
-    "span_condition",
-    "time_literal",
-]
-
 _BUCKET_US = 600_000_000
 _BUCKETS_MAX = 256
 _DAY_US = 86_400_000_000

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["quote_identifier", "quote_literal"]
-
 
 def quote_identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'

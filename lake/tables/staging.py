@@ -50,18 +50,6 @@ from lake.transaction_log.records import (
 )
 from lake.transaction_log.regions import EVERYTHING, Region, merge_spans
 
-__all__ = [
-    "PositionUpdate",
-    "PreparedTransaction",
-    "Removal",
-    "is_new_schema",
-    "matches_blob",
-    "read_blob",
-    "stage",
-    "staged_paths",
-    "validate_rows",
-]
-
 _WRITERS = 4
 _PARALLEL_ROWS_MIN = 16_384
 """Below this many rows in all tables together, starting threads costs more than it saves."""

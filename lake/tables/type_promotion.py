@@ -11,8 +11,6 @@ from __future__ import annotations
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["cast_exactly", "common_type", "is_number_type", "split_exact_numbers"]
-
 _INTEGER_TYPES = (pa.int8(), pa.int16(), pa.int32(), pa.int64())
 _FLOAT_TYPES = (pa.float32(), pa.float64())
 _ARRAY_TYPES = (pa.list_(pa.float32()), pa.list_(pa.float64()))

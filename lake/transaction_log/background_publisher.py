@@ -22,8 +22,6 @@ from typing import Protocol
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.clock import Clock
 
-__all__ = ["IDLE_S", "NEAR", "REMOTE", "TENURE_S", "BackgroundPublisher", "PollIntervals"]
-
 IDLE_S = 2.0
 TENURE_S = 5.0
 _JOIN_TIMEOUT_S = 2.0

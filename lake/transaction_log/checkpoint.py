@@ -39,8 +39,6 @@ from lake.transaction_log.records import (
     encode_checksummed,
 )
 
-__all__ = ["RECORDS_BETWEEN_MIN", "decode_checkpoint", "encode_checkpoint", "is_checkpoint_due"]
-
 RECORDS_BETWEEN_MIN = 100
 _ENTRIES_PER_RECORD = 64
 

@@ -13,8 +13,6 @@ from msgspec.structs import replace
 
 from edgewater.system.clock import Clock
 
-__all__ = ["CONFIRMATION_NOTE", "GAP_US_MAX", "PROBATION_US", "SKEW_US_MAX", "ClockHistory", "Jump", "Uptime"]
-
 _DAY_US = 86_400_000_000
 GAP_US_MAX = 4 * _DAY_US
 """A server may be off for a long weekend."""

@@ -39,8 +39,6 @@ from lake.transaction_log.log_state import LeaseState, LogState
 from lake.transaction_log.records import Abort, Column, Decision, Lease, Publication, Record, RecordBody, TableChange
 from lake.transaction_log.schema_rules import keeps_file_types_consistent
 
-__all__ = ["PENDING_MAX", "AbortedError", "AppliedTable", "Coordinator"]
-
 PENDING_MAX = 1000
 _APPLY_THREADS = 4
 _QUICK_TABLES = 4

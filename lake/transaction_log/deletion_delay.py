@@ -13,8 +13,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["DELAY_POSITION", "encode_deletion_delay", "get_deletion_delay_s", "is_deletion_delayed"]
-
 DELAY_POSITION = "edgewater_files/kept", 0
 
 

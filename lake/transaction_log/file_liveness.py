@@ -25,8 +25,6 @@ from lake.stores import paths
 from lake.transaction_log.log_state import REPLACED_STATES, LogState, PositionState
 from lake.transaction_log.records import Blob, Decision
 
-__all__ = ["FileClassifier", "FileState", "list_blobs", "may_be_decided"]
-
 
 class FileState(Enum):
     """The state of a file according to the transaction log. The module's docstring explains the values."""

@@ -18,8 +18,6 @@ from lake.transaction_log.log_files import find_missing_record
 from lake.transaction_log.log_state import LakeParameters
 from lake.transaction_log.records import VERSION, decode_checksummed, encode_checksummed
 
-__all__ = ["encode_identity", "find_lake", "has_transactions", "open_storage", "read_identity", "resolve_location"]
-
 _IDENTITY_FORMAT = "edgewater-lake"
 
 

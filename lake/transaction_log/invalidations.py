@@ -22,8 +22,6 @@ from edgewater.protocol.time_units import datetime_to_us
 from lake.transaction_log.records import Column, File, TableChange
 from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region, Span, merge_spans
 
-__all__ = ["RECOVERY_NOTE", "RETENTION_NOTE", "Journal", "JournalEntry", "find_device_column", "find_time_axis"]
-
 RETENTION_NOTE = "retention"
 """The note of a commit that deletes expired rows."""
 RECOVERY_NOTE = "recovery"

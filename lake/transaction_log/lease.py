@@ -21,16 +21,6 @@ from edgewater.errors import RetryError
 from edgewater.system.clock import Clock
 from lake.transaction_log.log_state import LeaseState
 
-__all__ = [
-    "LEASE_DURATION_MS",
-    "RENEWALS_MAX",
-    "LeaseMonitor",
-    "Renewal",
-    "get_process_identity",
-    "get_process_namespace",
-    "process_is_gone",
-]
-
 LEASE_DURATION_MS = 5_000
 RENEWALS_MAX = 36
 _RENEWAL_INTERVAL_S = LEASE_DURATION_MS / 3000

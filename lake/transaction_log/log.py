@@ -41,8 +41,6 @@ from lake.transaction_log.records import (
     encode_record,
 )
 
-__all__ = ["CLOCK_AHEAD_S_MAX", "TransactionLog"]
-
 CLOCK_AHEAD_S_MAX = 600.0
 """This is small compared with the hour for which removed files are retained, and large compared with NTP's error."""
 

@@ -12,8 +12,6 @@ from lake.transaction_log.records import Decision
 if TYPE_CHECKING:
     from lake.transaction_log.coordinator import Coordinator
 
-__all__ = ["correct_flipped_bit", "find_missing_record", "is_intact", "list_log_files", "supersede_log_files"]
-
 _SUFFIX = b',"crc32":"%08x"}\n'
 _SUFFIX_BYTES = len(_SUFFIX % 0)
 _CRC_POLYNOMIAL = 0xEDB88320

@@ -44,20 +44,6 @@ from lake.transaction_log.records import (
     TableChange,
 )
 
-__all__ = [
-    "DROPPED",
-    "PUBLICATIONS_MAX",
-    "REPLACED_STATES",
-    "LakeParameters",
-    "LeaseState",
-    "LogState",
-    "PositionState",
-    "PublishedSnapshot",
-    "TableState",
-    "get_columns_by_table",
-    "merge_schemas",
-]
-
 REPLACED_STATES = "/states"
 """The key of `LogState.removed` for state files. No table can have this name."""
 _SNAPSHOT_POSITIONS = ("/refresh", "/carry", "/released", "wide/columns")

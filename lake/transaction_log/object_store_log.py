@@ -23,8 +23,6 @@ from lake.transaction_log.records import Lease, RecordBody
 if TYPE_CHECKING:
     from lake.stores.object_store import ObjectStorage
 
-__all__ = ["open_transaction_log"]
-
 _RECENT_S = 5.0
 
 

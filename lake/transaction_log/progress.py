@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["LakeProgress", "summarize_progress"]
-
 
 @dataclass(frozen=True, slots=True)
 class LakeProgress:

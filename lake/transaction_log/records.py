@@ -27,39 +27,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from lake.transaction_log.regions import Region
 
-__all__ = [
-    "ARRAY_TYPES",
-    "CHECKPOINT_FORMAT",
-    "FILES_MAX",
-    "INLINE_CHANGE_BYTES_MAX",
-    "INLINE_STATE_BYTES_MAX",
-    "LINKS_MAX",
-    "RECORD_BYTES_MAX",
-    "RECORD_FORMAT",
-    "REPLACED_SCHEMA_VERSION",
-    "VERSION",
-    "Abort",
-    "Blob",
-    "Column",
-    "Decision",
-    "File",
-    "JobState",
-    "Lease",
-    "Outbox",
-    "Publication",
-    "Record",
-    "RecordBody",
-    "RemovedFile",
-    "StoredPositionUpdate",
-    "TableChange",
-    "choose_record_version",
-    "choose_version",
-    "decode_checksummed",
-    "decode_record",
-    "encode_checksummed",
-    "encode_record",
-]
-
 VERSION = 1
 RECORD_FORMAT = "edgewater-transaction"
 CHECKPOINT_FORMAT = "edgewater-checkpoint"

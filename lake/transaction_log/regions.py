@@ -17,19 +17,6 @@ import msgspec
 
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 
-__all__ = [
-    "AFTER_ALL",
-    "BEFORE_ALL",
-    "DEVICES_MAX",
-    "EVERYTHING",
-    "SPANS_MAX",
-    "Region",
-    "Span",
-    "clip_region",
-    "intersect_regions",
-    "merge_spans",
-]
-
 BEFORE_ALL = TIME_US_MIN
 """A span that starts here has no lower bound."""
 AFTER_ALL = TIME_US_MAX

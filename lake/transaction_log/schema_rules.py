@@ -20,8 +20,6 @@ from lake.stores.paths import staging_base
 from lake.transaction_log.log_state import LogState, merge_schemas
 from lake.transaction_log.records import Column, Decision
 
-__all__ = ["COLUMNS_MAX", "evolve_schema", "keeps_file_types_consistent", "widens"]
-
 COLUMNS_MAX = 1000
 
 

@@ -19,8 +19,6 @@ from lake.transaction_log.coordinator import Coordinator
 if TYPE_CHECKING:
     from lake.uncommitted.uncommitted_rows import UncommittedBatch, UncommittedRowStore
 
-__all__ = ["PolledRows"]
-
 
 class PolledRows:
     """The uncommitted rows as one handle last saw them. It is thread-safe."""

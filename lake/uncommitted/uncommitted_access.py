@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from lake.tables.staging import PositionUpdate
     from lake.uncommitted.uncommitted_rows import UncommittedBatch, UncommittedRowStore
 
-__all__ = ["UncommittedAccess"]
-
 
 class UncommittedAccess:
     """Reads and writes the uncommitted rows of a lake. With `polls`, an object store is not listed for every read."""

@@ -35,15 +35,6 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import VERSION, Column, Decision, decode_checksummed, encode_checksummed
 
-__all__ = [
-    "UNCOMMITTED_BYTES_MAX",
-    "UncommittedBatch",
-    "UncommittedRowStore",
-    "collect_uncommitted_rows",
-    "encode_arrow_stream",
-    "find_appended_rows",
-]
-
 UNCOMMITTED_BYTES_MAX = MIB
 _FORMAT = "edgewater-held-rows"
 _FILE_NAME = re.compile(r"((?:step-)?[0-9a-f]{32})-(\d{1,18})\.rows")

@@ -37,20 +37,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "ATTEMPTS_MAX",
-    "PUBLISH_TIMEOUT_S",
-    "CommitResult",
-    "ConflictError",
-    "TableEdits",
-    "back_off",
-    "check_view_edits",
-    "commit",
-    "commit_and_publish",
-    "commit_pending_rows",
-    "publish_all",
-]
-
 ATTEMPTS_MAX = 50
 PUBLISH_TIMEOUT_S = 30.0
 

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
     from lake.staging.predicates import RowPredicate
 
-__all__ = ["AppendGuard", "check_user_append", "check_user_deletion"]
-
 _CATALOG_INTERVAL_S = 5.0
 SHARED_WARNING_S = 3600.0
 """How long the warning lasts after a stream has last added rows to the table of a step."""

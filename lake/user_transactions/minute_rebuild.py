@@ -46,8 +46,6 @@ from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Decision, File, RemovedFile, TableChange
 from lake.transaction_log.regions import EVERYTHING
 
-__all__ = ["MinuteRebuild"]
-
 _BATCH_ROWS = 8192
 _PART_BYTES = 32 * MIB
 _PASS_SHARE_MAX = 0.75

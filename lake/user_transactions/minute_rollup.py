@@ -31,8 +31,6 @@ from lake.tables.aggregate import partials_from
 from lake.tables.minute_view import MINUTE_US, MINUTES
 from lake.transaction_log.regions import BEFORE_ALL
 
-__all__ = ["RollupChange", "plan_rollup_change", "read_readings_cutoff"]
-
 _RANGES_MAX = 32
 _BOUND_US_MAX = 1 << 62
 """DuckDB rejects timestamp constants near the ends of 64 bits, so a range that reaches further is left open."""

@@ -52,8 +52,6 @@ from lake.user_transactions.minute_rebuild import MinuteRebuild
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["MinuteSwitch", "find_kept_from", "find_obstacle"]
-
 _LIMITS = QueryLimits(None, 256 * MIB, 1)
 
 

@@ -18,8 +18,6 @@ from lake.transaction_log.coordinator import AbortedError
 from lake.transaction_log.identity import open_storage, read_identity, resolve_location
 from lake.transaction_log.log_state import LogState
 
-__all__ = ["open_worker_lake"]
-
 
 def open_worker_lake(path: str | os.PathLike[str], *, clock: Clock | None = None, polls: bool = False) -> Commits:
     """Open the lake at `path`, and create it if there is none. See `open_commits()` for the arguments and errors."""

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from lake.query.result import Result
     from lake.snapshots.internal_snapshot import InternalSnapshot, Table
 
-__all__ = ["APPENDED_BYTES_MAX", "Transaction", "transact"]
-
 APPENDED_BYTES_MAX = 4096 * MIB
 
 

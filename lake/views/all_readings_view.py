@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
-__all__ = ["READINGS_ALL", "READINGS_ALL_SQL"]
-
 READINGS_ALL = "readings_all"
 
 _ORIGIN = 'function, epoch, seq, "row", received_at, unset_clock'

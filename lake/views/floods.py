@@ -29,8 +29,6 @@ from lake.transaction_log.regions import BEFORE_ALL
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["FloodWatch", "NameFlood", "build_summary_relation", "describe_flood", "find_floods"]
-
 _LIFETIME_MAX_US = 60_000_000
 _START_TIMES_MIN = 10
 _RECHECK_INTERVAL_S = 600.0

@@ -6,8 +6,6 @@ not depend on the current time, so a snapshot always gives the same answer.
 
 from __future__ import annotations
 
-__all__ = ["AHEAD_US", "IS_AHEAD_SQL", "SEEN_AT_SQL"]
-
 AHEAD_US = 60_000_000
 # Adding an interval to a time with a zone would use the calendar, which is much slower.
 IS_AHEAD_SQL = f"coalesce(epoch_us(ts) > epoch_us(received_at) + {AHEAD_US}, ts > received_at, false)"

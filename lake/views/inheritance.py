@@ -9,16 +9,6 @@ from collections.abc import Collection, Iterable, Mapping
 
 from edgewater.protocol.names import CHILD_SEPARATOR, get_gateway
 
-__all__ = [
-    "InheritedValues",
-    "add_children",
-    "build_gateway_sql",
-    "get_inherited_keys",
-    "get_own_values",
-    "inherit_values",
-    "is_inheritable",
-]
-
 
 class InheritedValues(dict[str, str]):
     """A child's registry values, of which the `inherited_keys` come from its gateway. `own` is all without them."""

@@ -27,8 +27,6 @@ from lake.stores.retries import read_parquet
 from lake.views.future_rows import AHEAD_US
 from lake.views.latest_view import build_candidates
 
-__all__ = ["LatestRow", "LatestRows", "read_latest_rows"]
-
 _ADDED_FILES_MAX = 8
 _ADDED_FILE_ROWS_MAX = 50_000
 _INFINITE_US = (1 << 63) - 1

@@ -33,16 +33,6 @@ from lake.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = [
-    "LATEST",
-    "LATEST_SQL",
-    "WINNER_FIRST",
-    "build_candidates",
-    "build_latest_relations",
-    "build_summary_sql",
-    "has_builtin_view",
-]
-
 LATEST = "latest"
 
 _COLUMNS = (

@@ -29,8 +29,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.regions import Span, intersect_regions
 
-__all__ = ["NeededRows", "find_answer", "keep_answer", "query_if_period_changed"]
-
 ANSWERS_MAX = 2000
 BYTES_MAX = 32_000_000
 _HOUR_S = 3600

@@ -9,8 +9,6 @@ from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.saved_queries import SavedQuery, find_required_queries, parse_query
 
-__all__ = ["lint_query", "lint_row_order"]
-
 _PICKING_FUNCTIONS = {"first", "last", "first_value", "last_value", "nth_value", "lag", "lead"}
 _COLLECTING_FUNCTIONS = {"list", "array_agg", "string_agg"}
 

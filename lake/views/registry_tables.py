@@ -17,20 +17,6 @@ from lake.views.inheritance import build_gateway_sql, is_inheritable
 if TYPE_CHECKING:
     from lake.snapshots.snapshot_files import SnapshotFiles
 
-__all__ = [
-    "ALL_DEVICES",
-    "DEVICES",
-    "DEVICES_ALIAS",
-    "DEVICE_FIELDS",
-    "DEVICE_READINGS",
-    "LIMITS",
-    "build_device_readings_sql",
-    "build_registry_relations",
-    "devices_schema",
-    "get_labels",
-    "limits_schema",
-]
-
 DEVICES = "edgewater_devices"
 LIMITS = "edgewater_limits"
 DEVICE_FIELDS = ("name", "site", "owner", "position", "expected")

@@ -27,8 +27,6 @@ from lake.views.latest_view import LATEST
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["BUILTIN_VIEWS", "ListedTable", "build_unnamed_views", "is_view", "list_tables"]
-
 BUILTIN_VIEWS = (WIDE, LATEST, READINGS_ALL, HOURS, "devices", "device_readings")
 _NO_LIMITS = QueryLimits()
 

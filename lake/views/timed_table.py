@@ -8,8 +8,6 @@ from dataclasses import dataclass, replace
 from lake.query.relations import Relation
 from lake.views.file_summaries import TimeRange, measure_time_range, read_time_ranges
 
-__all__ = ["TimedTable"]
-
 
 @dataclass(frozen=True, slots=True)
 class TimedTable:

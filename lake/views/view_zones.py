@@ -25,8 +25,6 @@ from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 
-__all__ = ["keep_view_zones", "view_differs_in_zone"]
-
 _CACHED_PLANS_MAX = 64
 _SAME_IN_EVERY_ZONE = {
     *("time_bucket", "least", "greatest", "isfinite", "isinf", "to_timestamp", "epoch", "epoch_ms", "epoch_us"),

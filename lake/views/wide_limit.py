@@ -27,8 +27,6 @@ from lake.query.syntax.syntax_tree import (
 )
 from lake.snapshots.wide_view import WIDE
 
-__all__ = ["LimitedQuery", "find_limited_query"]
-
 _KEY_COLUMNS = {"device", "ts"}
 _CURRENT_TIME = {"now", "current_timestamp", "get_current_timestamp", "transaction_timestamp"}
 _FORBIDDEN_CLAUSES = ("group_expressions", "group_sets", "having", "qualify", "sample")

@@ -34,8 +34,6 @@ from lake.views.wide_limit import LimitedQuery, find_limited_query
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["LAKE_ROWS_MIN", "LIMIT_MAX", "PERIOD_READINGS_MAX", "restrict_wide"]
-
 LAKE_ROWS_MIN = 200_000
 """A smaller lake is pivoted faster than it is probed."""
 LIMIT_MAX = 100_000

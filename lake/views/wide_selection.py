@@ -29,8 +29,6 @@ from lake.views.wide_usage import needs_all_columns
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["select_wide_columns"]
-
 COMPLETE_COLUMNS_MAX = 2000
 """A step over that many columns still fits into the default `refresh_memory_bytes_max`."""
 _COLUMN_PATTERN = re.compile(r"\bcolumns\s*\(|\*\s*(not\s+)?(i?like|glob|similar)\b")

@@ -8,8 +8,6 @@ from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.saved_queries import parse_query
 from lake.snapshots.wide_view import WIDE
 
-__all__ = ["needs_all_columns"]
-
 
 def needs_all_columns(reader: str, query: str) -> bool:
     """Return True unless the query of the table, step or view `reader` names each column of `wide` that it uses.

@@ -17,8 +17,6 @@ from collections.abc import Callable
 from edgewater import limits
 from edgewater.protocol.acknowledgements import Acknowledgement, make_acknowledgement
 
-__all__ = ["AcknowledgementQueue"]
-
 
 class AcknowledgementQueue:
     """The acknowledgements that are due to each device."""

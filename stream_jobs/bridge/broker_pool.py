@@ -20,8 +20,6 @@ from stream_jobs.mqtt_client.host_brokers import BrokerTarget
 from stream_jobs.mqtt_client.pinging_connection import PingingConnection, ReadReceiver
 from stream_jobs.mqtt_client.topic_filters import list_topic_filters, split_shards
 
-__all__ = ["BrokerPool", "MqttConnectionFactory"]
-
 MqttConnectionFactory = Callable[[BrokerTarget, ReadReceiver, BrokerLog], PingingConnection]
 """Takes (broker, receiver, log) and returns a connection, which connects when its `tick()` is called."""
 

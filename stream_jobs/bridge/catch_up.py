@@ -19,8 +19,6 @@ from stream_jobs.log_clients import ServiceLogClient
 from .checkpoint_schedule import CheckpointScheduler
 from .partition_reader import PartitionReader
 
-__all__ = ["CatchUpSlice"]
-
 _log = logging.getLogger(__name__)
 
 SLICE_RECORDS = 20_000

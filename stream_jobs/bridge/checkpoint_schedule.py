@@ -29,8 +29,6 @@ from .in_flight import AppendResult
 from .partition_reader import PartitionReader
 from .settings import BridgeSettings
 
-__all__ = ["CheckpointScheduler"]
-
 _log = logging.getLogger(__name__)
 
 STEP_BYTES = 100_000

@@ -12,8 +12,6 @@ from typing import Any
 from edgewater.system.clock import Clock
 from stream_jobs.service_alerts import ServiceAlertLog
 
-__all__ = ["BridgeCounters"]
-
 _log = logging.getLogger(__name__)
 
 

@@ -19,8 +19,6 @@ from .counters import BridgeCounters
 from .log_writer import BridgeLogWriter
 from .partition_state import HelloAction, LostRange
 
-__all__ = ["HELLOS_MAX", "HelloQueue"]
-
 _log = logging.getLogger(__name__)
 
 HELLOS_MAX = 10_000

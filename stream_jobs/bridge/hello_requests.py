@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 
-__all__ = ["REQUESTS_PER_TICK", "HelloRequests"]
-
 REQUESTS_PER_TICK = 200
 
 

@@ -24,8 +24,6 @@ from stream_jobs.kafka_client import KeyedValue, RunCallback
 from .log_connections import ConnectionId
 from .partition_state import AppendTicket
 
-__all__ = ["AppendResult", "AppendRun", "InFlightWindow"]
-
 
 class AppendRun(msgspec.Struct):
     """Records that are appended to a partition together.

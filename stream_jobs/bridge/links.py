@@ -10,8 +10,6 @@ from collections.abc import Callable, Collection
 
 from stream_jobs.failover import LinkReport, LinkWatchdog
 
-__all__ = ["BridgeLinks"]
-
 _MAIN_LOOP = "the main loop"
 _LOOP_LATE_S = 5.0
 """An idle loop sleeps for up to 2 s."""

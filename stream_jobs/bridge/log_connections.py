@@ -9,11 +9,6 @@ from stream_jobs.log_clients import ServiceLogClient
 
 from .settings import BridgeSettings
 
-__all__ = [
-    "ConnectionId",
-    "LogConnections",
-]
-
 ConnectionId = tuple[int, int]
 """Identifies a connection as (sequence number of the producer, number of connections that it has opened)."""
 

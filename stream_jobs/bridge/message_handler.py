@@ -43,8 +43,6 @@ from .in_flight import InFlightWindow
 from .log_writer import BridgeLogWriter
 from .partition_state import AppendTicket, RejectReason
 
-__all__ = ["BridgeMessageHandler", "parse_device_topic"]
-
 _log = logging.getLogger(__name__)
 
 _BATCH = Kind.BATCH  # Looking up the member of an enum is too slow to do for every message.

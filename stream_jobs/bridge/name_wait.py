@@ -23,8 +23,6 @@ from stream_jobs.shard_sets import GROUPED
 if TYPE_CHECKING:
     from .settings import BridgeSettings
 
-__all__ = ["wait_for_name"]
-
 _log = logging.getLogger(__name__)
 
 _POLL_INTERVAL_S = 1.0

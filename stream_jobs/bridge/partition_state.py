@@ -28,8 +28,6 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup, Verdict
 from edgewater.protocol.wire import GapReason, Header, Kind, encode_skip, parse_message_header
 from stream_jobs.checkpoints.records import END
 
-__all__ = ["AppendTicket", "BridgePartitionState", "HelloAction", "LostRange", "RejectReason"]
-
 EXPIRED_MAX = 4096
 CLOSED_MAX = 4096
 # Looking up the member of an enum is too slow for code that runs for every message.

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from edgewater.limits import KIB
 
-__all__ = ["FLOOD_PAUSE_S", "FLOOD_SESSIONS", "READ_PAUSE_S", "RoundSchedule"]
-
 READ_PAUSE_S = 0.03
 """Three reads fit into the longer linger of the producer, and the append follows soon after the last."""
 FLOOD_PAUSE_S = 0.008

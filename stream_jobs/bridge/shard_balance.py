@@ -14,8 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from edgewater.protocol.sharding import HashRing
 
-__all__ = ["TOLERANCE", "Block", "balance_blocks"]
-
 TOLERANCE = 0.25
 """The fraction by which a bridge's load may differ from its share."""
 

@@ -25,8 +25,6 @@ from stream_jobs.log_clients import ServiceLogClient
 from .partition_state import AppendTicket
 from .shard_moves import MARKER_BYTES_MAX, DedupStates, DueMarker, ShardMoveTracker, reconstruct_lost_tables
 
-__all__ = ["TABLE_POLL_INTERVAL_S", "ShardMover", "describe_oversized_marker"]
-
 _log = logging.getLogger(__name__)
 
 TABLE_POLL_INTERVAL_S = 1.0

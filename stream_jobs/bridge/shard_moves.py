@@ -26,19 +26,6 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.shard_tables import ShardTable, next_shard_table
 from edgewater.protocol.wire import Kind, encode_marker
 
-__all__ = [
-    "MARKERS_MAX",
-    "MARKER_BYTES_MAX",
-    "DedupStates",
-    "DueMarker",
-    "Handover",
-    "ShardMoveTracker",
-    "find_owner",
-    "list_handovers",
-    "next_due_marker",
-    "reconstruct_lost_tables",
-]
-
 MARKERS_MAX = 64
 MARKER_BYTES_MAX = 750_000
 """The largest that an IN marker may be at the time when its OUT marker is written.

@@ -18,8 +18,6 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_version
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = ["PartJoiner", "split_checkpoint"]
-
 _VERSION = 3
 _PREFIX = b"\x95\x03"
 """The start of every part: an array of five elements, and the version."""

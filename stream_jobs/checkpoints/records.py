@@ -27,17 +27,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_ve
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.dedup import PartitionDedup
 
-__all__ = [
-    "CHECKPOINTS_KEPT",
-    "END",
-    "Checkpoint",
-    "StoredCheckpoint",
-    "decode_checkpoint",
-    "encode_checkpoint",
-    "highest_checkpoint",
-    "retained_positions",
-]
-
 CHECKPOINTS_KEPT = 10
 _VERSION = 2
 

@@ -27,15 +27,6 @@ from .parts import PartJoiner
 from .records import StoredCheckpoint, decode_checkpoint, highest_checkpoint, retained_positions
 from .truncation_check import RecordReader, matches_log
 
-__all__ = [
-    "RestoreLogClient",
-    "RestoredPartition",
-    "find_valid_checkpoint",
-    "read_checkpoints",
-    "restore_partition",
-    "try_decode_header",
-]
-
 CHECKPOINTS_MAX = 10_000
 
 

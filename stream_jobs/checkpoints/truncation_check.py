@@ -13,8 +13,6 @@ from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.checkpoints.records import END
 from stream_jobs.kafka_client import LogChangedError, LogRecord
 
-__all__ = ["RecordReader", "matches_log", "read_verified"]
-
 
 class RecordReader(Protocol):
     """The methods of `kafka_client.LogClient` that this module uses."""

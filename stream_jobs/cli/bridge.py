@@ -21,8 +21,6 @@ from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 from stream_jobs.shared_status.stack_id import get_stack_id
 
-__all__ = ["add_bridge_options", "run"]
-
 
 def add_bridge_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of `edgewater bridge run`."""

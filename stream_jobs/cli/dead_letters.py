@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
     from stream_jobs.mappings.enrolled_devices import Enrollment
 
-__all__ = ["add_commands"]
-
 LIMIT = 100_000
 FAILURES_SHOWN_MAX = 20
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
     from stream_jobs.engine.management import JobDeletion
 
-__all__ = ["add_catalog_commands"]
-
 
 def add_catalog_commands(commands: Any) -> None:
     """Add `list`, `rename` and `delete` to `edgewater jobs`."""

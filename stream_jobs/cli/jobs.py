@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
     from stream_jobs.jobs.keyed_state import StatefulStep
 
-__all__ = ["add_jobs_commands"]
-
 DIRECTORY_DEFAULT = "edgewater-data"
 _SETTINGS_FROM_ARGUMENTS = ("job", "lake")
 

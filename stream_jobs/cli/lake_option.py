@@ -8,8 +8,6 @@ from pathlib import Path
 from edgewater.errors import StopError
 from stream_jobs.cluster.hosts import FIRST_HOST, read_host_name
 
-__all__ = ["add_lake_option", "check_first_host"]
-
 
 def add_lake_option(parser: argparse.ArgumentParser, default: str) -> None:
     parser.add_argument(

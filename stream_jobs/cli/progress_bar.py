@@ -9,8 +9,6 @@ from contextlib import contextmanager
 
 from edgewater.text.units import format_duration
 
-__all__ = ["show_progress"]
-
 _BAR_CHARACTERS = 30
 
 

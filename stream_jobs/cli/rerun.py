@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from stream_jobs.engine.steps.results import Difference
     from stream_jobs.jobs.job import Job
 
-__all__ = ["RerunOptions", "RerunOutcome", "add_accept_failures_option", "add_rerun_command", "rerun_steps"]
-
 _DIFF_ROWS_MAX = 20
 
 

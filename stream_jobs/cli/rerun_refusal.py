@@ -15,8 +15,6 @@ from stream_jobs.engine.management import plan_job_deletion
 from stream_jobs.engine.steps.rerun_losses import Loss, can_accept
 from stream_jobs.jobs.job import Job
 
-__all__ = ["can_recompute", "describe_losses", "describe_remedy"]
-
 _ROW_CHARACTERS_MAX = 500
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 
-__all__ = ["add_bridge_commands", "add_worker_commands"]
-
 
 def add_bridge_commands(parser: argparse.ArgumentParser) -> None:
     """Add the subcommands of `edgewater bridge`."""

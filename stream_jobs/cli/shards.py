@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from stream_jobs.bridge.shards.current_placement import CurrentPlacement
     from stream_jobs.kafka_client import LogClient, LogProducer
 
-__all__ = ["add_shards_commands", "format_shard_ranges"]
-
 _POLL_S = 0.5
 _TIMEOUT_S = 300.0
 

@@ -23,22 +23,6 @@ from edgewater.system.files.durable_folders import make_folder
 
 from .hosts import CLUSTER_FOLDER, DIRECTORY_VARIABLE, FIRST_HOST, read_host_name
 
-__all__ = [
-    "GENERATION_FILE",
-    "REPLACED_FILE",
-    "Generation",
-    "ReplacedError",
-    "check_not_replaced",
-    "claim_generation",
-    "decode_generation",
-    "get_first_host_directory",
-    "has_generation",
-    "is_replaced",
-    "mark_replaced",
-    "read_generation",
-    "write_generation",
-]
-
 GENERATION_FILE = Path(CLUSTER_FOLDER, "generation.json")
 REPLACED_FILE = Path(CLUSTER_FOLDER, "replaced")
 

@@ -20,24 +20,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.network.listen_addresses import Address
 
-__all__ = [
-    "CLUSTER_FOLDER",
-    "DIRECTORY_VARIABLE",
-    "FIRST_HOST",
-    "HOSTS_FILE",
-    "HOST_NAME_FILE",
-    "Cluster",
-    "Host",
-    "get_cluster",
-    "get_host_name",
-    "has_other_hosts",
-    "is_in_cluster",
-    "qualify_name",
-    "read_cluster",
-    "read_host_name",
-    "require_first_host",
-]
-
 CLUSTER_FOLDER = "cluster"
 HOSTS_FILE = Path(CLUSTER_FOLDER, "hosts.json")
 HOST_NAME_FILE = Path(CLUSTER_FOLDER, "host-name")

@@ -34,8 +34,6 @@ from .generation import (
 )
 from .hosts import has_other_hosts
 
-__all__ = ["DIGESTS_POSITION", "GENERATION_POSITION", "guard_generation", "settle_generation"]
-
 DIGESTS_POSITION = "edgewater_project/digests"
 GENERATION_POSITION = "edgewater_project/generation"
 _PROBE_RETRY_S = 2.0

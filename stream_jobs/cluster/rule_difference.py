@@ -10,8 +10,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-__all__ = ["NO_DIFFERENCE", "RULES", "EntryKind", "RuleDifference", "compare_rules"]
-
 RULES = "rules and controls"
 """The key in `ProjectDigests.parts`. Version 0.8 neither writes nor reads it."""
 _NAMED_MAX = 5

@@ -52,8 +52,6 @@ from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_deduplicated
 
 from .mapped_messages import DecodedLetter, decode_letter
 
-__all__ = ["BatchKey", "ConvertedLetter", "DeadLetterConverter", "FindWritten", "StoredDeadLetter"]
-
 BatchKey = tuple[str, int, int]
 """The device, epoch and last seq of a batch."""
 FindWritten = Callable[[str, set[BatchKey]], set[BatchKey]]

@@ -29,8 +29,6 @@ from stream_jobs.mappings.decoding.partial_letters import (
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.enrolled_devices import Enrollment
 
-__all__ = ["DecodedLetter", "RemainingLetter", "decode_letter"]
-
 
 class RemainingLetter(NamedTuple):
     payload: bytes

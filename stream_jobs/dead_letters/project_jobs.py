@@ -18,8 +18,6 @@ from stream_jobs.jobs.job import DEFAULT_JOB, Job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.positions.upgrade_offsets import Positions
 
-__all__ = ["find_needed_jobs", "load_project_jobs"]
-
 
 def find_needed_jobs(
     snapshot: InternalSnapshot, positions: Positions, letters: Sequence[Mapping[str, Any]]

@@ -29,8 +29,6 @@ from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS
 
 from .decode import BatchKey, DeadLetterConverter, FindWritten, StoredDeadLetter
 
-__all__ = ["ConverterFactory", "ReplayOutcome", "replay_dead_letters"]
-
 LETTERS_MAX = 5000
 BYTES_MAX = 32 * MIB
 

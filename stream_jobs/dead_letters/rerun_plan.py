@@ -27,8 +27,6 @@ from stream_jobs.engine.steps.step_input import StepInput, create_history
 from stream_jobs.engine.steps.step_letters import StepLetters
 from stream_jobs.jobs.job import Job
 
-__all__ = ["FROZEN_REASON", "RerunPlan", "StepRerun", "plan_reruns"]
-
 FROZEN_REASON = "its row is before the retention horizon, where results are frozen; it can only be discarded"
 
 

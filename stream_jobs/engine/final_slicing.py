@@ -27,8 +27,6 @@ from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 from stream_jobs.jobs.final_plans import FinalPlan
 
-__all__ = ["FinalSlicer"]
-
 _HAS_TIME = f"{UNSET_CLOCK} IS NULL AND ts IS NOT NULL"
 
 

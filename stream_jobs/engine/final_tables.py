@@ -37,8 +37,6 @@ from stream_jobs.jobs.final_plans import FinalPlan
 
 from .final_slicing import FinalSlicer
 
-__all__ = ["IDLE_INTERVAL_S", "QUERIES_MAX", "RETRY_INTERVAL_S", "FinalTable"]
-
 IDLE_INTERVAL_S = 3600.0
 RETRY_INTERVAL_S = 5.0
 QUERIES_MAX = 32

@@ -32,8 +32,6 @@ from .result_keys import list_changed_keys
 from .steps.definitions import is_edited
 from .steps.state_entries import StateTable
 
-__all__ = ["FrozenEdits"]
-
 _QUERY_KINDS = ("view", "stored", "final")
 
 

@@ -24,8 +24,6 @@ from stream_jobs.jobs.step_coverage import COVERAGE
 
 from .migration import has_old_state, remove_state
 
-__all__ = ["JobDeletion", "delete_job", "plan_job_deletion", "rename_job"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobDeletion:

@@ -33,8 +33,6 @@ from .steps.step_engine import StepEngine
 from .stopped_tables import find_impossible_finals
 from .table_status import describe_tables
 
-__all__ = ["Recomputation", "check_jobs", "recompute_tables"]
-
 _ALL_WINDOWS_CLOSED = timedelta(days=3650)
 _TIME_COLUMNS = ("ts", "received_at", "row_ts")
 

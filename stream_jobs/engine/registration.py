@@ -57,8 +57,6 @@ from .steps.local_runner import describe_job, override_keys
 from .steps.step_input import check_step_input
 from .table_zones import check_view_zones
 
-__all__ = ["plan_registration", "register_job"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _RESERVED_NAMES = STATE_TABLES | {WIDE}

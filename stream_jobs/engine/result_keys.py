@@ -15,8 +15,6 @@ from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.snapshots.saved_queries import parse_query
 from stream_jobs.jobs.final_plans import list_aggregates
 
-__all__ = ["list_changed_keys"]
-
 _BUCKET_FUNCTIONS = ("time_bucket", "date_trunc", "datetrunc")
 
 

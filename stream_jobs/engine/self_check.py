@@ -39,8 +39,6 @@ from lake.tables.sql_quoting import quote_identifier
 from lake.transaction_log.invalidations import find_time_axis
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Region, Span, clip_region, merge_spans
 
-__all__ = ["INTERVAL_S", "SelfCheck"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 60.0

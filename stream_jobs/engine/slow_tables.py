@@ -9,8 +9,6 @@ from __future__ import annotations
 from edgewater.system.clock import Clock
 from lake.snapshots.catalog import CatalogEntry
 
-__all__ = ["SLOW_S", "SlowTables"]
-
 SLOW_S = 10.0
 REMEMBERED_S_MIN = 3600.0
 _REMEMBERED_TURNS = 100

@@ -26,8 +26,6 @@ from .final_tables import FinalTable
 from .self_check import SelfCheck
 from .slow_tables import SlowTables
 
-__all__ = ["DEFAULT_LIMITS", "SqlEngine", "build_refresh_limits"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _MACHINE_BYTES_PER_THREAD = 768 * MIB

@@ -16,8 +16,6 @@ from lake.snapshots.progress import REFRESH, SLOTS, Progress
 
 from .steps.definitions import is_edited, list_definitions
 
-__all__ = ["mark_edited_steps"]
-
 
 def mark_edited_steps(
     change: CatalogChange, old: Mapping[str, CatalogEntry], new: Mapping[str, CatalogEntry], forgotten: Collection[str]

@@ -23,8 +23,6 @@ from stream_jobs.jobs.queries import CheckedQuery, QueryChecker
 from .steps.protocol import StepDescription
 from .steps.step_input import check_step_input
 
-__all__ = ["StoppedTable", "find_impossible_finals", "predict_stopped_tables"]
-
 
 class StoppedTable(NamedTuple):
     entry: CatalogEntry

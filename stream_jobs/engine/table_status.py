@@ -25,8 +25,6 @@ from stream_jobs.jobs.step_coverage import COVERAGE, Omission, decode_coverage, 
 from .final_tables import IDLE_INTERVAL_S
 from .steps.status import describe_dominant_key, read_step_status
 
-__all__ = ["BATCH_STATUS", "VIEW_STATUS", "TableDescription", "describe_tables"]
-
 VIEW_STATUS = TableStatus("on every read", "current rows", Progress())
 BATCH_STATUS = TableStatus("appends for each batch of the log", "the appended rows", Progress())
 _CLOCK_WAIT = (

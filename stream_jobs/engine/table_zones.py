@@ -9,8 +9,6 @@ from lake.snapshots.catalog import CatalogEntry
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.queries import QueryChecker
 
-__all__ = ["check_view_zones", "describe_other_zones"]
-
 
 def check_view_zones(catalog: Sequence[CatalogEntry], changed: Sequence[CatalogEntry], checker: QueryChecker) -> None:
     """Raise RejectError if a query would compute a view in another zone than the view's, and so get other rows."""

@@ -24,8 +24,6 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
 
-__all__ = ["WatermarkTracker"]
-
 CLOCK_SKEW_MAX = timedelta(seconds=5)
 
 

@@ -8,8 +8,6 @@ from typing import Any
 
 from edgewater.status.jobs import CatalogJobs
 
-__all__ = ["DeletionWatch"]
-
 
 class DeletionWatch:
     """Watches the job with the id `job_id`, which the catalog had at `transaction`. None means that it has no tables.

@@ -14,8 +14,6 @@ from typing import Generic, Protocol, TypeVar
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.backoff import Backoff
 
-__all__ = ["EngineThread"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 1.0

@@ -32,8 +32,6 @@ from .status_files import STOP_TIMEOUT_S, list_table_failures, merge_fields, rea
 from .step_group import StepGroup
 from .table_watch import TableWatch
 
-__all__ = ["OwnEngine", "SqlThreads", "get_step_fields", "start_steps"]
-
 
 def _track_watermark(lake: Commits, settings: WorkerSettings) -> WatermarkTracker:
     return WatermarkTracker(lake, lambda: connect_to_log(settings), SystemClock())

@@ -33,8 +33,6 @@ from .status_files import read_catalogs
 if TYPE_CHECKING:
     from stream_jobs.worker.settings import WorkerSettings
 
-__all__ = ["become_light_process"]
-
 _INTERVAL_S = 1.0
 _STATUS_LOG_VARIABLE = "EDGEWATER_JOB_STATUS_LOG"
 """The connection may hold a password, which a command line would show to every user."""

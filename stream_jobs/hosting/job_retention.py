@@ -6,8 +6,6 @@ from lake.compaction.retention_policy import parse_retention
 from stream_jobs.cluster.digests import is_further_host
 from stream_jobs.worker.settings import WorkerSettings
 
-__all__ = ["read_job_retention"]
-
 
 def read_job_retention(settings: WorkerSettings) -> dict[str, int]:
     """A further host goes only by the lake, because its own ages may be stale, and frozen results stay frozen."""

@@ -15,8 +15,6 @@ from .status_files import can_share_engine
 if TYPE_CHECKING:
     from stream_jobs.jobs.job import Job
 
-__all__ = ["check_job_lake"]
-
 
 def check_job_lake(
     settings: WorkerSettings, job: Job, status: StatusFile, is_stopping: Callable[[], bool] = lambda: False

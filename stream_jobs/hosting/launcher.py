@@ -36,8 +36,6 @@ from .status_files import get_engine_name, read_runner_offers
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["EngineLauncher"]
-
 _log = logging.getLogger("edgewater.worker")
 
 CHECK_INTERVAL_S = 2.0

@@ -14,8 +14,6 @@ from lake.commits import Commits
 from lake.refresh.placeholders import create_placeholders
 from stream_jobs.jobs.declared_streams import build_stream_schema
 
-__all__ = ["MappedStreamWatch"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _INTERVAL_S = 1.0

@@ -22,8 +22,6 @@ from edgewater.status.jobs import RunnerEntry
 from edgewater.system.operating_system import bind_local_socket, get_local_address, read_peer_user
 from stream_jobs.engine.steps.protocol import JobDescription, RunReply, RunRequest, StepRunner
 
-__all__ = ["RemoteRunner", "RunnerServer"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _LENGTH = struct.Struct("<Q")

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from .runner_socket import RunnerServer
 
-__all__ = ["SharedEngine"]
-
 START_GRACE_S = 15.0
 """How long the engine may be absent, as during its start, before the job says that it waits for it."""
 

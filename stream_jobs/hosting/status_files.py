@@ -22,19 +22,6 @@ from edgewater.status.services import UpStatus
 if TYPE_CHECKING:
     from stream_jobs.worker.settings import WorkerSettings
 
-__all__ = [
-    "STOP_TIMEOUT_S",
-    "can_share_engine",
-    "get_engine_name",
-    "list_running_jobs",
-    "list_table_failures",
-    "merge_fields",
-    "read_catalogs",
-    "read_engine_statuses",
-    "read_runner_offers",
-    "read_stopped_jobs",
-]
-
 S = TypeVar("S", bound=Status)
 
 STOP_TIMEOUT_S = 3.0

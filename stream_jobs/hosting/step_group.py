@@ -31,8 +31,6 @@ from stream_jobs.worker.settings import WorkerSettings
 if TYPE_CHECKING:
     from stream_jobs.worker.consuming.faust_source import FaustMember
 
-__all__ = ["StepGroup", "get_step_group"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _RETRY_S = 5.0

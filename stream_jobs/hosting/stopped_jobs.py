@@ -22,8 +22,6 @@ from stream_jobs.kafka_client import get_consumer_group
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
 
-__all__ = ["StoppedJobWatch"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 3.0

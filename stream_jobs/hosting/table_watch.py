@@ -17,8 +17,6 @@ from stream_jobs.engine.steps.status import describe_dominant_key
 from stream_jobs.engine.table_status import TableDescription, describe_tables
 from stream_jobs.jobs.final_definitions import get_final_s
 
-__all__ = ["TableWatch"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 2.0

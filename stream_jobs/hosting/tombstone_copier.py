@@ -25,8 +25,6 @@ from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["TombstoneCopier"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 5.0

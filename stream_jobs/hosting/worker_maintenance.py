@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from stream_jobs.cluster.lake_digests import ProjectWatch
     from stream_jobs.group_lake import GroupLake
 
-__all__ = ["choose_maintenance_slots", "create_maintenance_thread"]
-
 
 def choose_maintenance_slots(job: Job, assigned: frozenset[int] | None, commits: Commits) -> frozenset[int] | None:
     """Return the slots that a worker of `job` maintains, or None if the leader maintains all files."""

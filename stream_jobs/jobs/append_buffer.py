@@ -20,8 +20,6 @@ from edgewater.errors import LimitError, RejectError, quote_value
 from lake.tables.schema import COLUMNS_MAX
 from lake.tables.type_promotion import cast_exactly, common_type
 
-__all__ = ["AppendBuffer", "Rows", "SchemaCheck", "concat_chunks"]
-
 Rows = Any
 """A pyarrow Table."""
 SchemaCheck = Callable[[str, Rows], Rows]

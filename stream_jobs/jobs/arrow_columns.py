@@ -44,18 +44,6 @@ from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import DEVICE, UNSET_CLOCK
 from edgewater.protocol.wire import CHILDREN_VERSION, MULTI_DEVICE_VERSION, Header
 
-__all__ = [
-    "PROVENANCE",
-    "DecodedBatch",
-    "StreamColumns",
-    "build_arrow_table",
-    "build_batch",
-    "check_stream_columns",
-    "get_arrow_type",
-    "match_declared_columns",
-    "needs_conversion",
-]
-
 StreamColumns = Mapping[str, str]
 """Maps column names to the type names of the wire format, in column order."""
 

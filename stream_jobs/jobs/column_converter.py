@@ -33,8 +33,6 @@ from .append_buffer import AppendBuffer, Rows
 from .arrow_columns import PROVENANCE, StreamColumns, get_arrow_type
 from .job import KNOWN_STREAMS, Job
 
-__all__ = ["ColumnConverter"]
-
 _Types = dict[str, Any]
 """Maps column names to Arrow types."""
 _Column = Any

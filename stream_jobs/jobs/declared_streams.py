@@ -12,8 +12,6 @@ from lake.tables.schema import BUILTIN_TABLES, READINGS
 from .arrow_columns import PROVENANCE, StreamColumns, get_arrow_type
 from .job import Job
 
-__all__ = ["build_stream_schema", "create_declared_inputs", "list_declared_schemas"]
-
 
 def build_stream_schema(columns: StreamColumns) -> pa.Schema:
     """Return the schema that the default job gives the table of a stream with these columns."""

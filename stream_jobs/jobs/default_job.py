@@ -14,8 +14,6 @@ from lake.tables.aggregate import partials_from
 
 from .job import DEFAULT_JOB, Job
 
-__all__ = ["earlier_steps", "job"]
-
 job = Job(DEFAULT_JOB)
 earlier_steps = Job(DEFAULT_JOB)
 """The steps that dead letters of releases before 0.10 can name. If one of them failed, the other has still written."""

@@ -12,8 +12,6 @@ from typing import NamedTuple, Protocol
 
 from edgewater.system.clock import Clock
 
-__all__ = ["DetailedErrorLog", "ErrorLog", "StepError", "ThrottledErrorLog"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _INTERVAL_S = 10.0

@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from edgewater.status.jobs import FailureEntry
 from edgewater.system.clock import Clock
 
-__all__ = ["FailingSteps"]
-
 RECOVERY_MIN_S = 60.0
 RECOVERY_MAX_S = 3600.0
 

@@ -17,8 +17,6 @@ from pathlib import Path
 
 from edgewater.errors import StopError
 
-__all__ = ["detect_file_kinds", "parse_source"]
-
 _CALLS = {"every": "function", "continuous": "function", "on_topic": "function", "on_stream": "function", "Job": "job"}
 _PACKAGES = ("edgewater", "edge_agent", "stream_jobs")
 _APPLICATIONS = {"app", "application"}

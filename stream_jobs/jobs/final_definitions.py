@@ -32,18 +32,6 @@ from lake.transaction_log.regions import BEFORE_ALL
 
 from .final_plans import FinalPlan, evaluate_in_zone, has_arrival_times, plan_final_query
 
-__all__ = [
-    "adopt_final",
-    "describe_final",
-    "final_options",
-    "find_final_refusal",
-    "find_first_open",
-    "get_final_s",
-    "late_view",
-    "plan_final_table",
-    "read_final_status",
-]
-
 _QUERIES_SEE = "closed windows"
 
 

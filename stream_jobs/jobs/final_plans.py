@@ -27,8 +27,6 @@ from lake.query.engine import QueryLimits, open_in_memory_session, run_query
 from lake.query.syntax.syntax_tree import Node, format_query, parse_template, walk_syntax_tree
 from lake.tables.row_regions import time_literal
 
-__all__ = ["FinalPlan", "Window", "evaluate_in_zone", "has_arrival_times", "list_aggregates", "plan_final_query"]
-
 _CACHED_PLANS_MAX = 256
 _TIME = '"edgewater time"'
 _DRIVING = " driving"

@@ -44,18 +44,6 @@ from .step_results import collect_tables
 from .step_watchdog import call_with_watchdog
 from .tracebacks import format_step_traceback
 
-__all__ = [
-    "DEFAULT_JOB",
-    "KNOWN_STREAMS",
-    "READINGS",
-    "Job",
-    "JobQuery",
-    "Step",
-    "StepFailure",
-    "StepsOutput",
-    "run_steps",
-]
-
 DEFAULT_JOB = "readings"
 """The name of the built-in job."""
 READINGS: StreamColumns = streams.READINGS_COLUMNS

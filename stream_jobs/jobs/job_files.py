@@ -28,8 +28,6 @@ from edgewater.scripts.includes import read_local_modules
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.data_file_lists import write_data_file_list
 
-__all__ = ["JobFiles"]
-
 _log = logging.getLogger("edgewater.worker")
 
 DATA_FILES_MAX = 1000

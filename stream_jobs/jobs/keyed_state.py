@@ -22,8 +22,6 @@ from .state_encoding import EXTENDED_PREFIX
 from .state_fields import StateFields
 from .step_watchdog import call_with_watchdog
 
-__all__ = ["CODEC_BYTES_MAX", "ROW_TS_COLUMN", "Codec", "Row", "StatefulStep"]
-
 CODEC_BYTES_MAX = 4 * MIB
 ROW_TS_COLUMN = "row_ts"
 """The result column that holds the timestamp of the input row."""

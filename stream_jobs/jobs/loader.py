@@ -34,8 +34,6 @@ from lake.stores.paths import check_table_name
 from .job import DEFAULT_JOB, Job
 from .job_files import JobFiles
 
-__all__ = ["FILE_BYTES_MAX", "load_job", "load_module"]
-
 FILE_BYTES_MAX = 4 * MIB
 _RESERVED_MODULES = ("edge_agent", "edgewater", "lake", "pyarrow", "stream_jobs")
 _FIX_HINT = "fix the file, then start again"

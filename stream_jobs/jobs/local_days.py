@@ -16,8 +16,6 @@ from lake.snapshots.saved_queries import parse_query
 
 from .job import Job
 
-__all__ = ["lint_local_days"]
-
 _CALENDAR_FUNCTIONS = {
     *("date", "date_trunc", "datetrunc", "date_part", "datepart", "strftime", "time_bucket", "last_day"),
     *("year", "isoyear", "quarter", "month", "monthname", "week", "weekofyear", "yearweek"),

@@ -26,8 +26,6 @@ from edgewater.text.units import format_duration
 
 from .work_size import function_time
 
-__all__ = ["OutageWait", "allow_waiting", "describe_waiting_steps", "is_outage"]
-
 _log = logging.getLogger("edgewater.worker")
 
 T = TypeVar("T")

@@ -44,16 +44,6 @@ from .declared_streams import list_declared_schemas
 from .job import Job
 from .local_days import lint_local_days
 
-__all__ = [
-    "LATE_SUFFIX",
-    "CheckedQuery",
-    "JobQueryError",
-    "QueryChecker",
-    "check_final_inputs",
-    "check_queries",
-    "lint_queries",
-]
-
 LATE_SUFFIX = "_late"
 
 

@@ -11,8 +11,6 @@ import pyarrow as pa
 from edgewater.limits import TIME_US_MAX, TIME_US_MIN
 from edgewater.protocol.time_units import us_to_datetime
 
-__all__ = ["iter_row_dicts"]
-
 
 def iter_row_dicts(batch: pa.RecordBatch) -> Iterable[dict[str, Any]]:
     """Convert a batch to dicts like `to_pylist()`, but five times faster for timestamps.

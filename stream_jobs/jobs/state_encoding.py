@@ -24,8 +24,6 @@ import msgspec
 from edgewater.errors import RejectError
 from edgewater.install_advice import advise_install_package
 
-__all__ = ["EXTENDED_PREFIX", "PRIMITIVE_TYPES", "decode_fields", "encode_fields", "loses_tuple"]
-
 EXTENDED_PREFIX = b"\xc1edgewater state 2\x00"
 
 PRIMITIVE_TYPES = frozenset({type(None), bool, int, float, str, bytes})

@@ -21,8 +21,6 @@ from edgewater.limits import KIB
 
 from .state_encoding import EXTENDED_PREFIX, PRIMITIVE_TYPES, decode_fields, encode_fields, loses_tuple
 
-__all__ = ["INITIAL_STATE", "STATE_BYTES_MAX", "StateFields"]
-
 _log = logging.getLogger("edgewater.worker")
 
 STATE_BYTES_MAX = 64 * KIB

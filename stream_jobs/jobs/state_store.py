@@ -19,8 +19,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import JOB_MEMORY, MERGE_RULE_KEY
 from lake.tables.staging import PositionUpdate, Removal
 
-__all__ = ["TOMBSTONE", "StateEntries", "StateStore", "StateTakenError"]
-
 SCHEMA = pa.schema(
     [
         pa.field("job", pa.string(), metadata={MERGE_RULE_KEY: b"key"}),

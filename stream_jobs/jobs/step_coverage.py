@@ -19,18 +19,6 @@ from msgspec.structs import replace
 from edgewater.protocol.decoding_types import prepare_type
 from lake.tables.row_regions import format_time
 
-__all__ = [
-    "COVERAGE",
-    "Coverage",
-    "Gap",
-    "LogPoint",
-    "Omission",
-    "Output",
-    "apply_edit",
-    "decode_coverage",
-    "merge_omissions",
-]
-
 COVERAGE = "/coverage"
 """A job's id with this suffix names the position that has its `Coverage`.
 

@@ -9,8 +9,6 @@ from lake.snapshots.wide_view import WIDE
 
 from .job import Job
 
-__all__ = ["check_step_streams", "describe_steps_without_rows"]
-
 
 def describe_steps_without_rows(job: Job, tables: Collection[str] = ()) -> list[str]:
     """Return a sentence for each step without `key=` that reads `wide` or one of `tables`."""

@@ -19,8 +19,6 @@ from lake.tables.row_conversion import (
     is_pandas_frame,
 )
 
-__all__ = ["collect_records", "collect_tables"]
-
 
 def collect_tables(result: Any, tables: Sequence[str], batch: pa.Table) -> dict[str, pa.Table]:
     """Return a stateless step's result for `batch` by table. Raise RejectError if it is not rows for `tables`."""

@@ -6,8 +6,6 @@ table would cost every new project another process of 100 MB.
 
 from __future__ import annotations
 
-__all__ = ["JOB_TEMPLATE", "TEST_TEMPLATE", "VIEWS_JOB_TEMPLATE", "VIEWS_TEST_TEMPLATE"]
-
 JOB_TEMPLATE = '''"""Job {name}: compute 15-minute means, and collect the readings above a limit."""
 
 import pyarrow as pa

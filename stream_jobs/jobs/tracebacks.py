@@ -8,8 +8,6 @@ from pathlib import Path
 
 from edgewater.errors import EdgewaterError
 
-__all__ = ["format_step_traceback"]
-
 _CHARACTERS_MAX = 3900
 _PACKAGE_FOLDERS = tuple(f"{Path(__file__).parents[2] / package}{os.sep}" for package in ("stream_jobs", "lake"))
 

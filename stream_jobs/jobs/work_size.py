@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import threading
 
-__all__ = ["FIRST_ROWS", "TARGET_S", "WorkSize", "function_time"]
-
 FIRST_ROWS = 100
 TARGET_S = 2.0
 _GROWTH_MAX = 32

@@ -17,8 +17,6 @@ from .kafka_python import KafkaAdminClient, MemberToRemove, joining_group, kafka
 from .status_topic import STATUS_OPERATIONS, STATUS_TOPIC_SPEC
 from .topic_checks import WRITER_OPERATIONS, required_topics
 
-__all__ = ["AccessChecker", "TopicState"]
-
 _TIMEOUT_MS = 10_000
 _RETRY_DELAY_S = 0.2
 _GROUPS = {"bridge": BRIDGE_GROUP, "worker": WORKER_GROUP}

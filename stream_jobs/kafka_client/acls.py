@@ -33,19 +33,6 @@ from .kafka_python import (
 from .status_topic import STATUS_OPERATIONS
 from .topic_checks import READER_OPERATIONS, WRITER_OPERATIONS
 
-__all__ = [
-    "ADMIN_OPERATIONS",
-    "ALARMS_GROUP",
-    "BRIDGE_GROUP",
-    "MAPPINGS_GROUP",
-    "SUPER_USERS",
-    "WORKER_GROUP",
-    "KafkaAclRule",
-    "create_acls",
-    "get_consumer_group",
-    "list_acl_rules",
-]
-
 ADMIN_OPERATIONS = ("Create", "Alter")
 """These are not needed if the topics exist."""
 SUPER_USERS = ("service:log", "service:operator")

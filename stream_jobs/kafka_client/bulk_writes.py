@@ -20,8 +20,6 @@ from edgewater import limits
 from .kafka_python import kafka_errors, murmur2
 from .kafka_python_internals import Headers, extend_open_batch, force_close, set_linger
 
-__all__ = ["BulkWrite", "Records", "build_producer_configs", "choose_partitions", "close_producer"]
-
 _BATCH_BYTES = 512 * limits.KIB
 _FILLING_LINGER_S = 1.0
 

@@ -33,8 +33,6 @@ from .kafka_python import (
 )
 from .producer import Producer
 
-__all__ = ["LogClient", "LogRecord", "ensure_topics"]
-
 _POLL_MS = 500
 _TABLES_MAX = 10_000
 

@@ -26,8 +26,6 @@ from .reachability import (
     server_uses_tls,
 )
 
-__all__ = ["BOOTSTRAP_TIMEOUT_MS", "RECONNECT_BACKOFF_MAX_MS", "as_connection", "create_client"]
-
 BOOTSTRAP_TIMEOUT_MS = 5_000
 _FIRST_ATTEMPT_MS = 2_000
 RECONNECT_BACKOFF_MAX_MS = 500

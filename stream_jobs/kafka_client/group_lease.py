@@ -20,8 +20,6 @@ from .health import parse_group
 from .kafka_python import KafkaAdminClient, translating_errors
 from .membership import HEARTBEATS_PER_SESSION, MemberSettings
 
-__all__ = ["GroupLease"]
-
 _log = logging.getLogger(__name__)
 
 _INTERVAL_S = 1.0

@@ -16,17 +16,6 @@ from stream_jobs.kafka_connection import KafkaConnection
 from .connecting import create_client
 from .kafka_python import ConfigResource, ConfigResourceType, KafkaAdminClient, kafka_errors, translating_errors
 
-__all__ = [
-    "BrokerNode",
-    "ClusterClient",
-    "ConsumerGroupState",
-    "GroupMember",
-    "PartitionState",
-    "Quorum",
-    "Voter",
-    "parse_group",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class BrokerNode:

@@ -22,22 +22,6 @@ from stream_jobs.kafka_compression import decompress_records
 
 from .kafka_python import kafka_errors
 
-__all__ = [
-    "Headers",
-    "KeyedValue",
-    "RunCallback",
-    "close_socket",
-    "continue_join",
-    "deliver_last_response",
-    "extend_open_batch",
-    "force_close",
-    "install_fast_decoder",
-    "is_settled",
-    "refresh_metadata",
-    "request_rejoin",
-    "set_linger",
-]
-
 BATCH_BYTES_MAX = 256 * MIB
 """A batch that decompresses to more than this is unreadable."""
 # The layout of a batch's header: https://kafka.apache.org/documentation/#recordbatch

@@ -23,15 +23,6 @@ from edgewater.tls.handshake_errors import explain_tls_error, is_unknown_ca, is_
 from edgewater.tls.sockets import start_tls
 from stream_jobs.kafka_connection import KafkaConnection
 
-__all__ = [
-    "InvalidServersError",
-    "UnreachableError",
-    "fetch_sasl_mechanisms",
-    "probe_advertised_nodes",
-    "probe_servers",
-    "server_uses_tls",
-]
-
 CONNECT_TIMEOUT_S = 2.0
 TLS_TIMEOUT_S = 5.0
 _API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")

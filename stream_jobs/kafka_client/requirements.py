@@ -10,8 +10,6 @@ from .acls import ADMIN_OPERATIONS, list_acl_rules
 from .status_topic import STATUS_TOPIC_SPEC
 from .topic_checks import IN_SYNC_MIN, REPLICAS, TopicSpec, required_topics
 
-__all__ = ["format_requirements"]
-
 
 def format_requirements(partitions: int, message_bytes_max: int) -> list[str]:
     """Return the lines that describe the topics and each service's permissions."""

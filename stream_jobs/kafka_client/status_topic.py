@@ -21,8 +21,6 @@ from .producer import LogProducer
 from .topic_checks import TopicSpec, format_not_authorized
 from .topic_setup import create_topic
 
-__all__ = ["STATUS_OPERATIONS", "STATUS_TOPIC_SPEC", "StatusReader", "StatusWriter", "create_status_topic"]
-
 STATUS_TOPIC_SPEC = TopicSpec(
     2,
     {

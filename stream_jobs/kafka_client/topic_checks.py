@@ -16,23 +16,6 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, 
 from edgewater.text.plurals import count_of
 from stream_jobs.kafka_connection import ALL_SETTINGS, FRAME_BYTES, KafkaConnection
 
-__all__ = [
-    "IN_SYNC_MIN",
-    "READER_OPERATIONS",
-    "REPLICAS",
-    "WRITER_OPERATIONS",
-    "TopicDescription",
-    "TopicSpec",
-    "find_missing_operation",
-    "find_topic_problem",
-    "find_unaccepted_settings",
-    "format_group_not_authorized",
-    "format_not_authorized",
-    "list_unreported_settings",
-    "required_topics",
-    "safe_config_overrides",
-]
-
 REPLICAS = 3
 """The number of replicas of each partition, provided that the log has that many nodes."""
 IN_SYNC_MIN = 2

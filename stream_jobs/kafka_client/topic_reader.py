@@ -23,8 +23,6 @@ from .connecting import RECONNECT_BACKOFF_MAX_MS, create_client
 from .kafka_python import KafkaConsumer, OffsetAndMetadata, TopicPartition, kafka_errors, translating_errors
 from .kafka_python_internals import install_fast_decoder
 
-__all__ = ["OFFSET_METADATA_BYTES_MAX", "SourceOffset", "TopicReader", "TopicRecord"]
-
 OFFSET_METADATA_BYTES_MAX = 4096
 """The default of Kafka's `offset.metadata.max.bytes`."""
 RECORDS_MAX = 30_000

@@ -34,19 +34,6 @@ from .topic_checks import (
     safe_config_overrides,
 )
 
-__all__ = [
-    "add_partitions",
-    "check_creation",
-    "check_existing_topics",
-    "check_worker_topics",
-    "create_topic",
-    "describe_topic",
-    "ensure_topics",
-    "list_missing_topics",
-    "partition_count",
-    "topic_id",
-]
-
 _POLL_S = 0.05
 _READ_SETTINGS = "DescribeConfigs"
 _SETTINGS_TIMEOUT_S = 2.0

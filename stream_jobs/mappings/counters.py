@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from edgewater.status.ingest import MappingEntry
 
-__all__ = ["MappingCounters"]
-
 
 @dataclass
 class MappingCounters:

@@ -15,8 +15,6 @@ from edgewater.protocol.fixed_phrases import format_mapping_prefix
 from edgewater.system.clock import Clock
 from stream_jobs.service_alerts import DataLoss
 
-__all__ = ["DeadLetterEncoder"]
-
 _ALARM_INTERVAL_S = 60.0
 
 

@@ -20,8 +20,6 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.topic_filters import filter_matches
 from edgewater.system.files.file_versions import FileVersion, file_version
 
-__all__ = ["ENROLLMENT_FILE", "Enrollment", "EnrollmentFile", "Sender"]
-
 ENROLLMENT_FILE = "enrolled-devices"
 
 

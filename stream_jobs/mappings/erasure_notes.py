@@ -21,8 +21,6 @@ from edgewater.errors import StopError
 from edgewater.system.files.durable_folders import sync_folder
 from edgewater.system.files.file_versions import FileVersion, file_version
 
-__all__ = ["ErasureNote", "ErasureNotes", "list_copy_requests", "noting_erasure", "request_copy"]
-
 _FILE = "erased-devices"
 _REQUEST_PREFIX = "tombstones-wanted-"
 

@@ -9,8 +9,6 @@ from dataclasses import dataclass
 
 from edgewater.status.ingest import BRIEF_OUTAGE_S, MappingStatus
 
-__all__ = ["MappingOutages"]
-
 
 @dataclass(slots=True)
 class _OutageTimes:

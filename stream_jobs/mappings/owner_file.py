@@ -26,8 +26,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_folder
 from stream_jobs.mappings.decoding.device_owners import DeviceOwner, DeviceOwners
 
-__all__ = ["OWNERS_SUFFIX", "OwnerFile", "find_run_dir", "read_owners"]
-
 OWNERS_SUFFIX = ".device-owners"
 
 

@@ -12,8 +12,6 @@ from edgewater.system.network.listen_addresses import is_loopback
 from .definition.rules import Mapping
 from .stack_journal import is_same_broker
 
-__all__ = ["Placement", "describe_mixed_brokers", "place_mapping", "refuse_mixed_brokers"]
-
 
 class Placement(enum.Enum):
     EVERY_HOST = "every host"

@@ -31,8 +31,6 @@ from stream_jobs.mappings.definition.rules import Mapping
 from .source import SourceThread
 from .sources import MappingSources
 
-__all__ = ["MappingReloader"]
-
 _log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.25

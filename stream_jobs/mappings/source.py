@@ -25,8 +25,6 @@ from .subscription_record import SubscriptionRecord
 from .writing.collector import BatchCollector
 from .writing.log_writer import MappingLogWriter
 
-__all__ = ["MappingSource", "Role", "SourceContext", "SourceInput", "SourceThread", "Turn", "combine_states"]
-
 Turn = Callable[[dict[int, int]], None]
 """Decodes a bounded part of one input. It gets the events of `poll` by file descriptor."""
 

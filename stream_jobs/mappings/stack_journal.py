@@ -11,8 +11,6 @@ from pathlib import Path
 
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 
-__all__ = ["JOURNAL_FOLDER", "JOURNAL_SUFFIX", "JournalAccess", "is_same_broker", "list_journals"]
-
 JOURNAL_FOLDER = "mqtt-journal"
 """The folder of the journals, in a stack's directory."""
 JOURNAL_SUFFIX = ".journal"

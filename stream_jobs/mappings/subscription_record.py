@@ -21,8 +21,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.atomic_files import Sync, open_replacement
 
-__all__ = ["SubscriptionFile", "SubscriptionRecord"]
-
 
 class SubscriptionRecord(msgspec.Struct, frozen=True):
     filters: tuple[str, ...] = ()

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 
-__all__ = ["BrokerLog", "DebugBrokerLog"]
-
 _log = logging.getLogger(__name__)
 
 _WARNINGS_MAX = 100

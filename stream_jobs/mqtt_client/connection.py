@@ -37,8 +37,6 @@ from .broker_log import BrokerLog
 from .packets import Publish, PublishRun
 from .paho_client import KEEPALIVE_S, ConnectAttempt, PahoClient
 
-__all__ = ["MqttConnection", "Receiver"]
-
 STUCK_S = 10.0
 _ANSWER_TIMEOUT_S = 10.0
 _RESUBSCRIBE_TIMEOUT_S = 30.0

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from stream_jobs.cluster.hosts import get_cluster
 
-__all__ = ["BrokerTarget", "list_brokers"]
-
 
 @dataclass(frozen=True, slots=True)
 class BrokerTarget:

@@ -10,8 +10,6 @@ import ssl
 
 from edgewater.tls.paho_adapter import BasePahoClient
 
-__all__ = ["OneShotMqttClient"]
-
 
 class OneShotMqttClient(BasePahoClient):
     """An MQTT client with a clean session. It uses TLS if `context` is given. `name` prefixes its client id."""

@@ -18,8 +18,6 @@ from edgewater.tls.paho_adapter import PacketFedPahoClient
 
 from .packets import PacketBuffer, encode_qos0_publish
 
-__all__ = ["KEEPALIVE_S", "ConnectAttempt", "PahoClient", "build_expiry", "parse_puback_reason"]
-
 PUBLISHES_MAX = 200
 RECEIVE_MAX = 1000
 KEEPALIVE_S = 60

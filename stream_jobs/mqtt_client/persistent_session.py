@@ -12,8 +12,6 @@ from typing import Any
 from stream_jobs.mqtt_client.connection import MqttConnection
 from stream_jobs.mqtt_client.packets import PublishRun
 
-__all__ = ["PersistentConnection"]
-
 
 class PersistentConnection(MqttConnection):
     """An MQTT connection with a stable client id and manual acknowledgements.

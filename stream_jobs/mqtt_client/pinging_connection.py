@@ -15,8 +15,6 @@ from typing import Any
 from stream_jobs.mqtt_client.connection import STUCK_S, MqttConnection
 from stream_jobs.mqtt_client.packets import PublishRun
 
-__all__ = ["PING_AFTER_S", "PingingConnection", "ReadReceiver"]
-
 PING_AFTER_S = 2.0
 
 ReadReceiver = Callable[[Iterable[tuple[str, bytes]]], bool]

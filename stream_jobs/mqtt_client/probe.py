@@ -14,8 +14,6 @@ from typing import Any
 from .broker_log import BrokerLog
 from .connection import MqttConnection
 
-__all__ = ["MqttProbe"]
-
 _PUBLISH_TIMEOUT_S = 5.0
 _CONNECT_TIMEOUT_S = 20.0
 """Only resolving a host name can take this long, because the connection has shorter timeouts for the other steps."""

@@ -7,8 +7,6 @@ publish to a *marker*: the same filter under a prefix that nobody may read.
 
 from __future__ import annotations
 
-__all__ = ["ALLOWED_TOPIC", "DENIED_TOPIC", "MAPPING_USERS", "make_marker_filter", "make_marker_topic"]
-
 MAPPING_USERS = ("service:mapping", "service/mapping", "")
 """The names that a mapping service has in the generated rules. It has none on the local port."""
 ALLOWED_TOPIC = "$edgewater/rules/allowed"

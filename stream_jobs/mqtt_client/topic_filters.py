@@ -16,8 +16,6 @@ from edgewater import limits
 from edgewater.errors import SettingsError
 from edgewater.protocol.topics import shard_filters
 
-__all__ = ["FILTER_LIMIT_ADVICE", "list_topic_filters", "split_shards"]
-
 FILTER_LIMIT_ADVICE = (
     "if the broker limits topic filters, set [bridge] mqtt_subscribe_filters_max and mqtt_connection_filters_max"
 )

@@ -6,8 +6,6 @@ import msgspec
 
 from edgewater.status.ingest import DeviceEntry
 
-__all__ = ["Announcement", "combine_announcements", "follow_announcement", "parse_announcement"]
-
 
 class Announcement(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A device has been online or offline since `since_us`."""

@@ -10,8 +10,6 @@ from edgewater.status.ingest import DeviceEntry
 from .announcements import Announcement, combine_announcements, parse_announcement
 from .bridges import parse_bridge_link
 
-__all__ = ["JITTER_S", "AnnouncedState", "find_announced_state"]
-
 JITTER_S = 1.0
 """The times in another host's list vary a little with the estimated offset of its clock."""
 

@@ -11,8 +11,6 @@ from edgewater.status.ingest import DeviceEntry
 
 from .announcements import Announcement, follow_announcement
 
-__all__ = ["BridgeLink", "BridgeStates", "parse_bridge_link"]
-
 _BRIDGES_MAX = 1024
 
 

@@ -18,8 +18,6 @@ from edgewater.text.name_patterns import FLOOD_AGE_MAX_US, FLOOD_NAMES_MIN, advi
 
 from .tracked_device import BURST_US, TrackedDevice
 
-__all__ = ["DeviceFloods"]
-
 _SAMPLE_NAMES = 1000
 _ADVICE_INTERVAL_US = 60_000_000
 """Choosing a pattern visits all devices, so the choice is kept for this long."""

@@ -14,8 +14,6 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from .device_floods import DeviceFloods
 from .tracked_device import TrackedDevice
 
-__all__ = ["EvictionOrder"]
-
 _NEW_NAMES_COMPARED = 64
 
 

@@ -14,8 +14,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.atomic_files import Sync, open_replacement
 
-__all__ = ["EXPECTATIONS_FILE", "Expectations", "read_expectations", "write_expectations"]
-
 EXPECTATIONS_FILE = "devices.expected"
 
 _log = logging.getLogger(__name__)

@@ -7,8 +7,6 @@ from collections.abc import Container
 
 from edgewater.status.notices import Notice, make_load_notice
 
-__all__ = ["LoadWarnings"]
-
 _NOTICE_BYTES_MAX = 4 * 1024
 """The share of the status file for these notices, which is enough for about twelve."""
 

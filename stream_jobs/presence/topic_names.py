@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["SPELLING_US", "TopicNames", "merge_topic_names"]
-
 SPELLING_US = 3_600_000_000
 """A spelling is dropped once only another one has been heard for this long, as after a rename."""
 _SPELLINGS_MAX = 3

@@ -18,19 +18,6 @@ from .announcements import Announcement, follow_announcement, parse_announcement
 from .bridges import BridgeLink, parse_bridge_link
 from .topic_names import TopicNames, merge_topic_names
 
-__all__ = [
-    "BURST_US",
-    "GONE_US",
-    "SILENT_MIN_US",
-    "SILENT_TIMES",
-    "PresenceRecord",
-    "TrackedDevice",
-    "compute_reconnect_s",
-    "is_decommissioned",
-    "measure_wait_us",
-    "parse_status_entry",
-]
-
 SILENT_TIMES = 4
 SILENT_MIN_US = 30_000_000
 IRREGULAR_US = 86_400_000_000

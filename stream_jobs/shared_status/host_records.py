@@ -16,8 +16,6 @@ from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, FIRST_HOST, get_cluster, get_host_name
 
-__all__ = ["RELAYING_SERVICES", "RelayedStatus", "find_cluster_host", "get_release", "read_relayed_statuses"]
-
 RELAYING_SERVICES = ("bridge", "worker")
 """These also publish the status of `up` and of its agents, which have no connection to the log. One may be down."""
 

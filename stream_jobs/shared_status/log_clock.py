@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from edgewater.system.clock import Clock
 
-__all__ = ["LogClock"]
-
 _TOLERANCE_S = 1.0
 
 

@@ -23,8 +23,6 @@ from stream_jobs.presence.tracker import PresenceTracker
 if TYPE_CHECKING:
     from .presence_sharing import OwnedMappings, SharedPresence
 
-__all__ = ["ALL_BYTES_MAX", "ALL_DEVICES", "PresenceFiles"]
-
 ALL_DEVICES = "all-devices"
 ALL_BYTES_MAX = 1024 * MIB
 _PERSIST_INTERVAL_S = 600

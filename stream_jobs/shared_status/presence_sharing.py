@@ -34,8 +34,6 @@ from stream_jobs.shared_status.stack_id import get_stack_id
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["OwnedMappings", "SharedPresence", "share_presence"]
-
 _log = logging.getLogger("edgewater.status")
 
 DEVICES_PER_S = 2500

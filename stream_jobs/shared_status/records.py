@@ -18,29 +18,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS, require_supported_ve
 from edgewater.protocol.topics import LOG_STATUS
 from stream_jobs.presence.tracker import PresenceRecord
 
-__all__ = [
-    "CLOCK",
-    "COMPLETE_LIST_INTERVAL_S",
-    "DEVICES",
-    "FORGET",
-    "HEARTBEAT_S",
-    "LIVE",
-    "LIVE_WINDOW_S",
-    "RECORD_BYTES_MAX",
-    "ROSTER",
-    "ROSTER_INTERVAL_S",
-    "ROSTER_WINDOW_S",
-    "STATUS",
-    "VERSION",
-    "StatusRecord",
-    "compress",
-    "decode_devices",
-    "decode_record",
-    "decode_status",
-    "encode_record",
-    "split_devices",
-]
-
 VERSION = 1
 
 # The kinds of records. Readers skip a kind that they do not know.

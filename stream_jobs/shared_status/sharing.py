@@ -10,8 +10,6 @@ from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
 
 from .settings import StatusSettings
 
-__all__ = ["find_status_log", "share_status"]
-
 
 def find_status_log(file: Path | None, connection: KafkaConnection | None = None) -> KafkaConnection | None:
     """Return the log through which the status is shared, or None if there is none or `[status] share` is false.

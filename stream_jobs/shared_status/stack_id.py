@@ -10,8 +10,6 @@ import os
 import socket
 from pathlib import Path
 
-__all__ = ["STACK_ID_VARIABLE", "compute_stack_id", "get_stack_id"]
-
 STACK_ID_VARIABLE = "EDGEWATER_STACK_ID"
 
 

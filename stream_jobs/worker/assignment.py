@@ -20,8 +20,6 @@ from stream_jobs.worker.writing.lake_writer import LakeWriter
 from stream_jobs.worker.writing.micro_batch_commit import AbandonedError
 from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
-__all__ = ["Assignment"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _POLL_S = 0.5

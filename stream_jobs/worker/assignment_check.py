@@ -12,8 +12,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, RecordBuf
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from stream_jobs.worker.writing.micro_batch_thread import MicroBatchThread
 
-__all__ = ["AssignmentCheck"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _IDLE_CHECK_INTERVAL_S = 5.0

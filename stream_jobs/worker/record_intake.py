@@ -13,8 +13,6 @@ from stream_jobs.worker.consuming.read_positions import ReadPositions
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, OfferResult, RecordBuffer
 from stream_jobs.worker.writing.micro_batch_schedule import MicroBatchSchedule
 
-__all__ = ["RecordIntake"]
-
 
 class RecordIntake:
     """Fills the buffer, and notifies the schedule."""

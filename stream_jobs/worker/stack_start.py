@@ -10,8 +10,6 @@ import os
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
 
-__all__ = ["EXISTING_LAKE_VARIABLE", "PAUSE_VARIABLE", "StackStart", "may_create_lake"]
-
 PAUSE_VARIABLE = "EDGEWATER_RETENTION_PAUSED"
 EXISTING_LAKE_VARIABLE = "EDGEWATER_LAKE_MUST_EXIST"
 

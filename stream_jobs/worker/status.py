@@ -12,8 +12,6 @@ from stream_jobs.jobs.outages import describe_waiting_steps
 from stream_jobs.process_usage import memory_bytes
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 
-__all__ = ["build_status_fields"]
-
 
 def build_status_fields(
     writer: LakeWriter, written: Mapping[int, int], ends: Mapping[int, int | None], now_s: float, outage: str = ""

@@ -17,8 +17,6 @@ from tests.support.faults.chaos_disk import full_disk
 from tests.support.services.servers import EmbeddedLog, Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["BOUNDS_MIB", "LAKE_DISK", "OPTIONS", "Peaks", "list_process_tree", "stall_lake_and_log"]
-
 LAKE_DISK = "96m"
 UNACKED_BYTES_MAX = MIB
 BUFFER_BYTES_MAX = 8 * MIB

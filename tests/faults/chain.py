@@ -17,8 +17,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["FUNCTION", "Chain", "check_exit", "running_chain"]
-
 FUNCTION = Path(__file__).with_name("known_rows.py")
 
 

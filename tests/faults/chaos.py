@@ -40,8 +40,6 @@ from tests.support.processes import ROOT, Product
 from tests.support.services.servers import Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["DECKS", "Chaos", "chaos_chain", "clock_jumps"]
-
 _Injection = tuple[str, Callable[[], bool]]
 """A description of a fault, and a function that returns whether it has had an effect."""
 PAUSE_S_MAX = 8.0

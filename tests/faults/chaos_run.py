@@ -27,8 +27,6 @@ from tests.support.required import requires
 from tests.support.services.servers import Services, embedded_services, real_services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["ChaosResult", "back_pressure", "chaos"]
-
 DEVICES = [f"dev-{n}" for n in range(6)]
 LOUD_DEVICES = [f"loud-{n}" for n in range(8)]
 LOUD = Path(__file__).with_name("loud_rows.py")

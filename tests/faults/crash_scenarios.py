@@ -23,8 +23,6 @@ from tests.support.processes import Product
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["AT_START", "COVERED_BY", "CrashPointHarness", "covered_by", "run_crash_point_harness"]
-
 DEVICES = ["dev-0", "dev-1", "dev-2"]
 
 COVERED_BY = {

@@ -7,8 +7,6 @@ import shutil
 import subprocess
 from pathlib import Path
 
-__all__ = ["JAVA_RELEASE", "build_c_library", "missing_gcc", "missing_jdk"]
-
 JAVA_RELEASE = 25
 _GCC_RELEASE = 16
 

@@ -26,8 +26,6 @@ from typing import Any
 from tests.support.pythons import become
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["ForkedProcess", "run", "run_bytes"]
-
 _NOTHING = Path(os.devnull)
 _ROOT = Path(__file__).resolve().parents[2]
 _FORKS = multiprocessing.get_context("forkserver")

@@ -18,8 +18,6 @@ from tests.support.forked import run
 from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["FailedCommand", "environment_for", "mistake"]
-
 
 @dataclass(frozen=True)
 class FailedCommand:

@@ -40,8 +40,6 @@ from tests.support.processes import ROOT
 from tests.support.typed_commands import typed_commands
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Block", "blocks_of", "run_page"]
-
 COMMAND_TIMEOUT_S = 3 * DEADLINE_S
 _FENCE = re.compile(r"^(?P<indent> *)```(?P<info>.*)$")
 _UNTIL = re.compile(r"^<!-- until: (.*) -->$")

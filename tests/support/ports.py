@@ -13,8 +13,6 @@ from collections.abc import Iterable, Iterator
 from edgewater.system.network.name_claims import claim_name
 from edgewater_server.stack_files.data_directory import check_port
 
-__all__ = ["DEFAULT_PORTS", "block_ports", "free_port", "listens"]
-
 DEFAULT_PORTS = (1883, 8080, 8088, 8090, 8443, 8444, 8883)
 """The ports that `edgewater up` takes if they are free."""
 _PORTS = range(10_000, 20_000)

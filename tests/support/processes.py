@@ -28,8 +28,6 @@ from tests.support.forked import ForkedProcess
 from tests.support.pythons import runs_python
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["ROOT", "Product", "edgewater", "edgewater_console", "python_module"]
-
 ROOT = Path(__file__).resolve().parents[2]
 _TAIL_CHARACTERS = 4000
 _ENTRY = "import sys; from edgewater.cli.main import main; sys.exit(main())"

@@ -29,8 +29,6 @@ from typing import Any, NoReturn
 
 from lake.query.connection_cache import close_cached_databases
 
-__all__ = ["become", "runs_python"]
-
 _READ_AT_IMPORT = ("edgewater.system.crash_points",)
 _FLAGS = frozenset({"-u", "-P"})
 _ARGUMENTS_START, _ARGUMENTS_END = 47, 48

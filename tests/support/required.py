@@ -39,16 +39,6 @@ from tests.support.services.spark import missing_spark
 from tests.support.services.sparkplug import missing_aiospb
 from tests.support.services.two_machines import missing_machines
 
-__all__ = [
-    "MAY_SKIP",
-    "NGINX_STREAM_MODULE",
-    "NODE_MODULES",
-    "SHARED_INPUTS",
-    "is_skip_allowed",
-    "own_network",
-    "requires",
-]
-
 MAY_SKIP = frozenset(
     {"iptables", "loop-disk", "own-network", "root", "shared-inputs", "small-disk", "tc-netem", "two-machines"}
 )

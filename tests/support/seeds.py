@@ -10,8 +10,6 @@ import os
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
-__all__ = ["DEFAULT_SEED", "SEED_VARIABLE", "current_seed", "ignore_source_constants"]
-
 SEED_VARIABLE = "EDGEWATER_SEED"
 DEFAULT_SEED = 0
 

@@ -24,8 +24,6 @@ from tests.support.forked import ForkedProcess
 from tests.support.pythons import become
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["typed_commands"]
-
 _ENTRY = "import sys; from edgewater.cli.main import main; sys.exit(main())"
 _PROGRAM = """#!{python} -IS
 import json, os, signal, socket, sys

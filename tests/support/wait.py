@@ -8,8 +8,6 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-__all__ = ["DEADLINE_S", "PATIENCE", "until", "until_async"]
-
 T = TypeVar("T")
 PATIENCE = float(os.environ.get("EDGEWATER_PATIENCE", "1"))
 """The factor for every deadline. Raise it on an overloaded machine."""

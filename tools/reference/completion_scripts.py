@@ -14,8 +14,6 @@ from edgewater.cli.dispatch import DEVICE_GROUPS, command_parser, top_parser
 from edgewater.cli.parser import Parser
 from edgewater.server_packages import SERVER_PACKAGES
 
-__all__ = ["generate_scripts"]
-
 _NOTICE = """
 # This file contains code of shtab, Copyright 2020-2026 Casper da Costa-Luis. It is subject to the terms of the
 # Mozilla Public License, v. 2.0, which you can obtain at https://mozilla.org/MPL/2.0/.

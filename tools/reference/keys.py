@@ -13,8 +13,6 @@ from stream_jobs.mappings.definition.presets import PRESETS
 
 from .markdown import format_table
 
-__all__ = ["format_keys_page"]
-
 _INTRODUCTION = """# Keys of mappings, alarms, receivers, calls and results
 
 These tables of the settings file describe what Edgewater does with your data. [Settings](settings.md) has the sections

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-__all__ = ["format_table"]
-
 
 def format_table(titles: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
     lines = [titles, *([cell.replace("|", "\\|") for cell in row] for row in rows)]

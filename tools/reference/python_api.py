@@ -10,8 +10,6 @@ from typing import Any
 import edgewater
 from edgewater import testing
 
-__all__ = ["GROUPS", "format_python_page"]
-
 GROUPS = {
     "Functions on devices": (
         "every",

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-__all__ = ["Accepted", "read_accepted"]
-
 YEAR_DAYS = 366
 
 

@@ -18,8 +18,6 @@ from typing import Any
 from .accepted import Accepted
 from .verdicts import Verdict
 
-__all__ = ["advisories", "judged"]
-
 ASK_TIMEOUT_S = 120.0
 _PIP_AUDIT = (sys.executable, "-m", "pip_audit", "--disable-pip", "--no-deps", "--progress-spinner", "off")
 

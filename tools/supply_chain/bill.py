@@ -22,8 +22,6 @@ from packaging.utils import canonicalize_name
 from .accepted import Accepted
 from .verdicts import Verdict
 
-__all__ = ["ALLOWED", "bill", "installed", "licences_of", "refused"]
-
 BILL_TIMEOUT_S = 120.0
 ALLOWED = frozenset(
     {

@@ -15,8 +15,6 @@ from pathlib import Path
 
 from .verdicts import Verdict
 
-__all__ = ["complete", "loose_versions", "pinned", "unhashed"]
-
 RESOLVE_TIMEOUT_S = 120.0
 LISTS = ("requirements/*.txt", "tests/compatibility/kafka/old-clients/*.txt", "tests/support/services/spark*/*.txt")
 POMS = ("edgewater_server/kafka/pom.xml", "tests/compatibility/kafka/java/pom.xml", "tests/support/services/*/pom.xml")

@@ -36,8 +36,6 @@ from .outcome import Outcome, Sample
 from .sender import Sender
 from .steady_sensors import SteadySensors
 
-__all__ = ["THIS_CODE", "EdgewaterRun", "WorkerOptions"]
-
 THIS_CODE = "this code"
 _TIMEOUT_S = 300
 _ALARM_TIMEOUT_S = 60

@@ -11,8 +11,6 @@ import numpy as np
 
 from benchmarks.support.slow_readings import NAMES, Integers, SlowFleet
 
-__all__ = ["RATE_STEP", "TICKS_PER_S", "Load", "Tick"]
-
 TICKS_PER_S = 5
 RATE_STEP = TICKS_PER_S * len(NAMES)
 """Every rate is a multiple of this, so that each tick has the same number of messages."""

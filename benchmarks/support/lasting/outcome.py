@@ -12,8 +12,6 @@ from lake.maintenance.hourly_rollup import CHECK_INTERVAL_S
 
 from .load import Load
 
-__all__ = ["DELAY_MAX_S", "Outcome", "Sample"]
-
 DELAY_MAX_S = 2.0
 _FILE_GROWTH_MAX = 1.5
 """From the second quarter of a run to the last. Files that accumulate at a steady pace grow by a factor of 2.3."""

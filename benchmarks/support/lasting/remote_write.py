@@ -10,8 +10,6 @@ import pyarrow as pa
 
 from benchmarks.support.slow_readings import NAMES, Integers, SlowFleet
 
-__all__ = ["RemoteWriteEncoder"]
-
 _TIME_BYTES = 6
 """The length of a time in milliseconds as a varint, from 1971 to 2109."""
 

@@ -12,8 +12,6 @@ from benchmarks.support.measure import median, print_table
 
 from .outcome import Outcome, Sample
 
-__all__ = ["print_details", "print_summary"]
-
 _PERIODS = 10
 
 

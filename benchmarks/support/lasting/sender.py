@@ -23,8 +23,6 @@ from stream_jobs.kafka_client import LogClient, LogProducer
 from .load import Load
 from .steady_sensors import SteadySensors
 
-__all__ = ["Sender", "SentTick"]
-
 _TIMEOUT_S = 300
 _BATCH_MESSAGES_MAX = 1000
 """So many take about 230 kB, which is less than half the limit of a batch."""

@@ -18,8 +18,6 @@ from edgewater.protocol.streams import DEVICE
 
 from .load import TICKS_PER_S, Tick
 
-__all__ = ["SteadySensors"]
-
 _SENSORS = tuple(f"steady-{number}" for number in range(10))
 _READING = "core_temperature"
 _RULES = '[[alarms]]\nname = "hot"\nreading = "{}"\nabove = 80\nto = "hook"\n[to.hook]\nhttp = "http://127.0.0.1:{}/"\n'

@@ -22,8 +22,6 @@ from .load import TICKS_PER_S, Load
 from .outcome import Outcome, Sample
 from .remote_write import RemoteWriteEncoder
 
-__all__ = ["VICTORIA_METRICS", "VictoriaRun"]
-
 VICTORIA_METRICS = "victoria-metrics"
 _TIMEOUT_S = 300
 _REQUEST_MESSAGES_MAX = 1000

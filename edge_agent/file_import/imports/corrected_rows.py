@@ -16,8 +16,6 @@ from edgewater.text.plurals import count_of
 from .overlap import Conflict
 from .series import Series, count_keys, group_keys
 
-__all__ = ["CorrectedImports", "Place", "SeriesByHolder", "format_missed_corrections", "pair_rows"]
-
 _CORRECTIONS_SHOWN = 3
 _ROUNDED_VALUE_MAX = 1e9
 """Larger numbers, such as those of counters, would lose real digits."""

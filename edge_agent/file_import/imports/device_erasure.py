@@ -25,8 +25,6 @@ from edgewater.protocol.names import check_device_or_child
 from .import_store import ImportRecord, ImportStore
 from .row_changes import RowChanges
 
-__all__: list[str] = []
-
 
 def _erase_device(folder: Path, device: str) -> None:
     with closing(ImportStore(folder)) as store:

@@ -10,8 +10,6 @@ from edgewater import limits
 from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import CHILD_SEPARATOR, child_device, sanitize_device_name
 
-__all__ = ["choose_child_name", "choose_device_name", "spell_in_ascii"]
-
 _HASH_SUFFIX_CHARACTERS = 6
 _SPELLINGS = {"ä": "ae", "ö": "oe", "ü": "ue", "æ": "ae", "ø": "oe", "å": "aa", "œ": "oe", "ł": "l", "đ": "d"}
 _LETTERS = str.maketrans(_SPELLINGS | {old.upper(): new.title() for old, new in _SPELLINGS.items()} | {"ß": "ss"})

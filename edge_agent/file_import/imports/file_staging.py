@@ -27,8 +27,6 @@ from .row_changes import RowChanges
 from .row_store import Label, RowStore
 from .series import Series, count_keys, count_rows, find_time_range, group_by_name, group_keys
 
-__all__ = ["ImportCounts", "stage_file"]
-
 
 @dataclass(slots=True)
 class ImportCounts:

@@ -23,8 +23,6 @@ from edgewater.file_formats.reading.compression import (
 from edgewater.file_formats.reading.parquet_rows import parquet_chunks
 from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets
 
-__all__ = ["Fingerprint", "compute_fingerprints"]
-
 
 class Fingerprint(NamedTuple):
     """The digest of the first `extent` bytes or rows of a file."""

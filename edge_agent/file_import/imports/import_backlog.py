@@ -28,8 +28,6 @@ from edgewater.system.crash_points import crash_point
 
 from .import_store import ImportStore, PendingChunk
 
-__all__ = ["ImportBacklog", "encode_chunk"]
-
 PENDING_ROWS_MAX = 4 * limits.MIB
 _LAST_CHUNK_PROPERTY = "import:sent"
 

@@ -28,8 +28,6 @@ from .fingerprint import compute_fingerprints
 from .import_store import ImportRecord, ImportStore
 from .stored_encoding import adopt_encoding, find_stored_encoding
 
-__all__ = ["ImportRequest", "PlannedImport", "find_or_plan_import", "plan_query"]
-
 
 class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A file to import. `named` is true if the user named the device. Otherwise `device` comes from the file name."""

@@ -30,8 +30,6 @@ from edgewater.protocol.names import get_gateway
 
 from .device_names import choose_child_name, choose_device_name, spell_in_ascii
 
-__all__ = ["ImportEntry", "ImportRecord", "ImportStore", "PendingChunk"]
-
 _APPLICATION_ID = 0x45574D50
 _VERSION = 2
 _SCHEMA = """

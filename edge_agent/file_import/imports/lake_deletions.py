@@ -22,8 +22,6 @@ from .import_store import ImportStore
 from .row_store import RowStore
 from .series import count_keys, cut_series
 
-__all__ = ["LakeDeletions"]
-
 TRANSACTION_ROWS = 150_000
 """Rebuilding the minutes takes up to 2 kB of memory for each deleted reading."""
 

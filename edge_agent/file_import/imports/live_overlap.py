@@ -27,8 +27,6 @@ from .import_store import ImportStore
 from .row_store import Block, Label, RowStore, Window, select_overlapping
 from .series import Series, count_keys, find_time_range, group_keys
 
-__all__ = ["LiveComparison", "LiveOverlap"]
-
 _END_OF_TIME_US = 1 << 63
 _DEVICES_SHOWN = 3
 _NO_LAKE = f"the lake cannot be opened here ({advise_install('lake')}, and set EDGEWATER_WORKER__LAKE)"

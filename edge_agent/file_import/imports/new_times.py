@@ -16,8 +16,6 @@ from .import_store import ImportStore
 from .row_store import Block, RowStore, Window, group_blocks, select_overlapping
 from .series import count_keys, count_rows, group_keys
 
-__all__ = ["keep_only_new_times"]
-
 
 def keep_only_new_times(
     store: ImportStore, import_id: int, holders: Collection[int], corrected: Mapping[tuple[str, str], CorrectedImports]

@@ -14,8 +14,6 @@ from edgewater.protocol.imported_rows import RowKey, Value
 
 from .series import Series, count_keys, group_keys
 
-__all__ = ["Comparison", "Conflict", "compare_series"]
-
 
 class Conflict(NamedTuple):
     """A stored value of the import `holder`, and a new value for the same name and time."""

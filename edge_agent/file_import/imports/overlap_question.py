@@ -12,8 +12,6 @@ from edgewater.text.plurals import count_of
 from .import_store import ImportEntry, ImportStore
 from .overlap import Conflict
 
-__all__ = ["OVERLAP_FIELD", "ask_about_conflicts", "ask_about_correction", "ask_about_other_table"]
-
 OVERLAP_FIELD = "overlap"
 """The field of the answers "only-new", "replace" and "again". It is not one of `FileOptions`."""
 _ONLY_NEW = Answer(

@@ -11,8 +11,6 @@ from edgewater.protocol.import_folders import STORE_NAME
 
 from .import_store import ImportStore
 
-__all__ = ["PreviewStore"]
-
 _log = logging.getLogger("edgewater.import")
 
 _COPIED_ROWS = dict.fromkeys(("devices", "files", "imports", "deletions", "waiting"), "1") | {

@@ -26,8 +26,6 @@ from .overlap import Conflict, compare_series
 from .row_store import Block, Label, Role, RowStore, Window, group_blocks, select_overlapping
 from .series import Series, count_keys, count_rows, cut_series, find_time_range, group_keys
 
-__all__ = ["Overlap", "RowChanges"]
-
 
 @dataclass(slots=True)
 class Overlap:

@@ -24,8 +24,6 @@ from typing import Literal, NamedTuple, TypeAlias
 from .import_store import ImportStore
 from .series import Series, count_rows, cut_series, decode_series, encode_series, find_time_range, join_series
 
-__all__ = ["Block", "Label", "Role", "RowStore", "Window", "group_blocks", "select_overlapping"]
-
 WINDOW_ROWS = 100_000
 _SAMPLES_PER_WINDOW = 500
 

@@ -20,20 +20,6 @@ from edgewater.file_formats import DeviceReadings
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.imported_rows import RowKey, build_row_keys
 
-__all__ = [
-    "Series",
-    "count_keys",
-    "count_rows",
-    "cut_series",
-    "decode_series",
-    "encode_series",
-    "find_time_range",
-    "group_by_name",
-    "group_keys",
-    "join_series",
-    "to_device_readings",
-]
-
 
 class Series(NamedTuple):
     """The values of one reading, which are an array('d') or a list of strings, and their times. It is never empty."""

@@ -12,8 +12,6 @@ from edgewater.file_formats.reading.encodings import DEFAULT_ENCODING, give_same
 
 from .import_store import ImportRecord
 
-__all__ = ["adopt_encoding", "find_stored_encoding"]
-
 
 def find_stored_encoding(path: Path, previous: ImportRecord) -> str:
     """Return the encoding in which `previous` has read the beginning of `path`. It is empty for a spreadsheet."""

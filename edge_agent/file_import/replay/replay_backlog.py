@@ -24,8 +24,6 @@ from .replay_file import ReplayFile, ReplayRow
 from .replay_position import PREFIX, ReplayPosition
 from .replay_state import ReplayState
 
-__all__ = ["READINGS_FULL", "DeviceBacklog", "ReplayBacklog"]
-
 PENDING_ROWS_MAX = limits.MIB
 READINGS_FULL = 8192
 DEAD_LETTERS_FULL = 256

@@ -29,8 +29,6 @@ from edgewater.protocol.names import check_device
 from edgewater.text.escaping import escape_text
 from edgewater.text.suggestions import find_closest_name
 
-__all__ = ["ReplayFile", "ReplayRow", "RowBlock", "format_names"]
-
 NAME_BYTES_MAX = 1024
 NAMES_BYTES_MAX = 128 * limits.KIB
 _LISTED_NAMES_MAX = 20

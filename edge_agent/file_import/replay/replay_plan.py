@@ -15,8 +15,6 @@ from edgewater.file_formats.planning.plan_comparison import describe_plan_change
 from .replay_file import ReplayFile, format_names
 from .replay_position import PrefixMatch
 
-__all__ = ["plan_resumed_replay"]
-
 
 def plan_resumed_replay(file: ReplayFile, options: FileOptions, format: str, match: PrefixMatch) -> Plan:
     """Plan the earlier columns, and those that were empty until now. Raise StopError if sent rows would change."""

@@ -31,17 +31,6 @@ from edgewater.file_formats import Plan
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
-__all__ = [
-    "PREFIX",
-    "PrefixMatch",
-    "ReplayPosition",
-    "ReplayRecord",
-    "collect_offsets",
-    "decode_records",
-    "find_longest_match",
-    "options_prefix",
-]
-
 PREFIX = "replay:"
 FILES_MAX = 64
 EARLIER_ENDS_MAX = 16

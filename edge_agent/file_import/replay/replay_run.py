@@ -37,8 +37,6 @@ from .replay_position import PREFIX, PrefixMatch, options_prefix
 from .replay_speed import ReplayThrottle
 from .replay_state import ReplayState
 
-__all__ = ["Replay", "ReplayOptions", "ReplayResult"]
-
 DEVICES_MAX = 4096
 _FLUSH_INTERVAL_S = 0.2
 _ANSWER_OPTIONS = ("date_order", "decimal", "encoding", "missing", "repeated_hour")

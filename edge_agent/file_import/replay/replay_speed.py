@@ -10,8 +10,6 @@ import math
 
 from edgewater.system.clock import Clock
 
-__all__ = ["ReplayThrottle"]
-
 
 class ReplayThrottle:
     """Computes when rows are due. An infinite `speed` means no throttling."""

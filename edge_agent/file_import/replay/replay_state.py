@@ -25,8 +25,6 @@ from .replay_position import (
     find_longest_match,
 )
 
-__all__ = ["ReplayState"]
-
 
 class ReplayState:
     """The stored positions of all devices. `round` is the current round according to the spool of `--device`."""

@@ -22,8 +22,6 @@ from .readings_collector import ReadingsCollector
 from .table_collector import TableCollector, is_row
 from .value_warnings import ValueWarnings
 
-__all__ = ["FunctionCollector"]
-
 
 def _split_children(result: object) -> tuple[object, list[ChildResult]]:
     """Return the gateway's own result and those of its children."""

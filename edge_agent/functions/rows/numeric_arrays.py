@@ -10,15 +10,6 @@ from typing import Any
 from edgewater.errors import RejectError
 from edgewater.protocol.reading_values import shorten_float32
 
-__all__ = [
-    "MICROSECOND_TIMESTAMPS",
-    "is_array_like",
-    "to_float_array",
-    "to_integer_array",
-    "to_reading_array",
-    "to_time_array",
-]
-
 MICROSECOND_TIMESTAMPS = range(10**14, 10**17)
 """The range of timestamps whose magnitude shows that they are in microseconds."""
 _EXACT_MAX = 1 << 53

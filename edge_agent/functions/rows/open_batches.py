@@ -19,8 +19,6 @@ from edgewater import limits
 from edgewater.protocol import columns, wire
 from edgewater.protocol.reading_values import exact_float
 
-__all__ = ["BATCH_BYTES", "COLUMNS_MAX", "VALUE_BYTES", "OpenBatches", "TypedRow"]
-
 BATCH_BYTES = 256 * limits.KIB
 COLUMNS_MAX = limits.BATCH_COLUMNS_MAX - 1
 """One column is reserved, because the agent may add a flag for an unset clock."""

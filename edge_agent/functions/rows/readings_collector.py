@@ -45,8 +45,6 @@ from .table_collector import TableCollector, get_row_fields, is_row
 from .value_conversion import convert_row_timestamp, find_row_time
 from .value_warnings import ValueWarnings
 
-__all__ = ["BULK_ROWS_MAX", "ReadingsCollector"]
-
 BULK_ROWS_MAX = 16_384
 """The rows per batch for `readings(...)`. At 17 bytes per row this is 278 KiB, below BATCH_BYTES_MAX even uncompressed.
 """

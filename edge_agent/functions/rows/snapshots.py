@@ -9,8 +9,6 @@ from array import array, typecodes
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-__all__ = ["snapshot_row", "snapshot_rows"]
-
 _SCALAR_TYPES = frozenset((float, int, str, bool, bytes, type(None)))
 
 

@@ -37,8 +37,6 @@ from .plain_text import to_plain_text
 from .value_conversion import convert_row_timestamp, convert_value, find_row_time, utf8_size
 from .value_warnings import ValueWarnings
 
-__all__ = ["TableCollector", "get_row_fields", "is_row"]
-
 FUNCTION_COLUMNS_MAX = 1024
 _ROW_VALUES_MAX = COLUMNS_MAX - 1
 """The most values in a row beside `ts`. A child's name counts as one."""

@@ -29,15 +29,6 @@ from .numeric_arrays import is_array_like, to_float_array, to_time_array
 from .plain_text import to_plain_text
 from .value_warnings import ValueWarnings
 
-__all__ = [
-    "TypedValue",
-    "convert_row_timestamp",
-    "convert_value",
-    "datetime_to_microseconds",
-    "find_row_time",
-    "utf8_size",
-]
-
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 TypedValue = tuple[str, Any]

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-__all__ = ["TYPE_COUNTS_MAX", "TypeCounter", "add_type_counts", "group_by_column"]
-
 TYPE_COUNTS_MAX = 1024
 
 # Integers are widened, so they are the same type as floats.

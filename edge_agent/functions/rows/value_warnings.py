@@ -20,8 +20,6 @@ from edgewater.protocol.time_units import (
 
 from .plain_text import to_plain_text
 
-__all__ = ["ValueWarnings"]
-
 WARNINGS_MAX = 100
 SET_CLOCK_US = 10**14
 """A device clock that shows a time before this one (March 1973) has not been set."""

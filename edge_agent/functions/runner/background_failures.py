@@ -18,8 +18,6 @@ from edge_agent.functions.ipc_messages import TEXT_CHARACTERS_MAX, AgentChannel,
 from edge_agent.functions.tracebacks import TracebackFilter
 from edge_agent.functions.user_errors import format_user_error, locate_error
 
-__all__ = ["BackgroundFailures"]
-
 FAILURES_MAX = 16
 _REPEAT_INTERVAL_S = 1.0
 

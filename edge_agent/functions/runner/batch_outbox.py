@@ -13,8 +13,6 @@ from edge_agent.functions.ipc_messages import AgentChannel, FunctionBatch
 from edgewater import limits
 from edgewater.system.clock import Clock
 
-__all__ = ["UNACKED_BATCHES_MAX", "BatchOutbox"]
-
 UNACKED_BATCHES_MAX = 8
 HELD_BYTES_MAX = 2 * limits.MIB
 SPOOL_FULL_AFTER_S = 2.0

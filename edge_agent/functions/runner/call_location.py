@@ -8,8 +8,6 @@ from __future__ import annotations
 import os
 import sys
 
-__all__ = ["locate_coroutine", "locate_thread"]
-
 
 def locate_thread(thread: int, path: str) -> str:
     """Return `file:line` of the thread's innermost frame in `path`, or "" if it has none."""

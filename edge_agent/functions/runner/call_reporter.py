@@ -26,8 +26,6 @@ from .background_failures import BackgroundFailures
 from .batch_outbox import BatchOutbox
 from .invocation import FunctionInvoker
 
-__all__ = ["REPORT_INTERVAL_S", "CallReporter"]
-
 REPORT_INTERVAL_S = 1.0
 
 

@@ -27,8 +27,6 @@ from edgewater.system.operating_system import set_orphan_signal
 from .background_failures import BackgroundFailures
 from .function_runner import FunctionRunner
 
-__all__ = ["exit_with_parent", "main", "serve"]
-
 _AGENT_GONE = (EOFError, BrokenPipeError, ConnectionResetError)
 _LOAD_POLL_S = 60.0
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # Only glibc has it.

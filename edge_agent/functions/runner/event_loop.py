@@ -28,8 +28,6 @@ from edgewater.system.clock import Clock
 
 from .background_failures import BackgroundFailures
 
-__all__ = ["FunctionLoop"]
-
 _SUSPECTS_MAX = 1000
 
 

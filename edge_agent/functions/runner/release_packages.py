@@ -16,8 +16,6 @@ import sys
 from collections.abc import Sequence
 from importlib.machinery import PathFinder
 
-__all__ = ["PREFIX_FOLDER", "PYTHON_VARIABLE", "activate_packages"]
-
 AGENT_MODULES = ("__main__", "edge_agent", "edgewater", "msgspec")
 PREFIX_FOLDER = ".prefix"
 """The folder among the packages that has their data files, and their scripts in `bin`."""

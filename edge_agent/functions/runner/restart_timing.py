@@ -9,8 +9,6 @@ from __future__ import annotations
 from edge_agent.functions.api import FunctionDeclaration
 from edge_agent.functions.ipc_messages import Load, TopicInput
 
-__all__ = ["HEALTHY_S", "RestartTiming"]
-
 HEALTHY_S = 600.0
 """After a process has run this long without a failure, the failures of earlier processes no longer count."""
 

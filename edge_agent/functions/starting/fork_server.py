@@ -29,8 +29,6 @@ from edge_agent.functions.runner.child_main import exit_with_parent, main
 
 from .fork_warmup import fill_heap_gaps, warm_up
 
-__all__ = ["FORK", "FORK_REPLY", "REAP", "REAP_REQUEST", "run"]
-
 FORK = b"F"
 REAP = b"R"
 REAP_REQUEST = struct.Struct("<ci")

@@ -38,8 +38,6 @@ from .process_start import (
     start_process,
 )
 
-__all__ = ["ForkServerClient"]
-
 REPLY_TIMEOUT_S = 20.0
 _BOOT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from edge_agent.functions.starting.fork_server import run; "

@@ -17,8 +17,6 @@ from edge_agent.functions.runner.child_main import serve
 from edge_agent.functions.runner.function_runner import FunctionRunner
 from edgewater.system.clock import SystemClock
 
-__all__ = ["fill_heap_gaps", "warm_up"]
-
 ROUNDS = 20
 """This exceeds the eight calls after which CPython 3.11 starts to specialize bytecode."""
 _FILLER_BYTES = 8 * 1024

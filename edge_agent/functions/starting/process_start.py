@@ -15,16 +15,6 @@ from typing import Protocol
 from edgewater.status.service_environment import get_child_output
 from edgewater.system.operating_system import guard_child
 
-__all__ = [
-    "OUTPUT_OPTIONS",
-    "ROOT",
-    "ChildProcess",
-    "ProcessFactory",
-    "build_function_environment",
-    "raise_oom_score",
-    "start_process",
-]
-
 ROOT = Path(__file__).resolve().parents[3]
 # -I keeps the environment and the current folder from affecting imports, so the package's path is passed explicitly. -u
 # makes a function's output appear in the log immediately, and faulthandler adds the stack of a crash.

@@ -22,8 +22,6 @@ from .mailbox import MailboxRegistry
 from .process_handle import FunctionProcess, FunctionSource
 from .reloads import ReloadCoordinator
 
-__all__ = ["FUNCTIONS_MAX", "FunctionAdmission", "SetTopicFilters"]
-
 FUNCTIONS_MAX = 64
 
 SetTopicFilters = Callable[[tuple[str, ...]], None]

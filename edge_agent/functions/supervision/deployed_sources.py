@@ -18,8 +18,6 @@ from edge_agent.functions.rows.value_types import add_type_counts
 
 from .secret_masking import SecretMasker
 
-__all__ = ["HUNG_AFTER_S", "DeployedRun", "DeployedSource", "DeploymentState", "DeploymentStatus", "FunctionCounters"]
-
 HUNG_AFTER_S = 30.0
 
 DeploymentState = Literal["switching", "loading", "running", "failed", "removing"]

@@ -11,8 +11,6 @@ import signal
 from edgewater.system.processes.machine_memory import count_oom_kills, read_memory_limit, read_physical_memory
 from edgewater.text.units import format_size
 
-__all__ = ["ExitExplainer", "describe_exit_status"]
-
 SAMPLE_INTERVAL_S = 30.0
 _CRASH_SIGNALS = ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGFPE")
 

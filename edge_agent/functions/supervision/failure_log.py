@@ -20,8 +20,6 @@ from .exit_causes import ExitExplainer
 from .outdated_packages import explain_outdated_packages
 from .process_handle import FunctionProcess, FunctionSource
 
-__all__ = ["FailureLog"]
-
 TRACEBACK_LINES_MAX = 40
 TRACEBACK_BYTES_MAX = 4096
 _LINE_BYTES_MAX = 300

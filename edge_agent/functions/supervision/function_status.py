@@ -12,8 +12,6 @@ from edgewater.text.units import format_duration
 
 from .process_handle import FunctionProcess
 
-__all__ = ["describe_function", "describe_stuck_call", "list_hints"]
-
 _STATE_WAITING_FOR_SPOOL = "waiting for the spool"
 
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from edgewater.text.plurals import count_of
 
-__all__ = ["LossCounters"]
-
 log = logging.getLogger("edgewater.functions")
 
 

@@ -21,8 +21,6 @@ from edge_agent.functions.ipc_messages import StreamInput, TopicInput
 from edge_agent.functions.topic_filter import matches
 from edgewater import limits
 
-__all__ = ["MESSAGE_BYTES_MAX", "TRACKED_TOPICS_MAX", "Mailbox", "MailboxRegistry"]
-
 MESSAGES_MAX = 1000
 QUEUED_BYTES_MAX = 8 * limits.MIB
 MESSAGE_BYTES_MAX = 1 * limits.MIB

@@ -7,8 +7,6 @@ import re
 import sys
 from pathlib import Path
 
-__all__ = ["explain_outdated_packages"]
-
 _ABI_TAG = re.compile(rb"^Tag: cp3\d+-cp3(\d+)-", re.MULTILINE)
 
 

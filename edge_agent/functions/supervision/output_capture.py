@@ -18,8 +18,6 @@ from edgewater.status.service_environment import wants_json_logs
 
 from .secret_masking import SecretMasker
 
-__all__ = ["OutputCapture"]
-
 LINE_CHARACTERS_MAX = 8192
 _READ_BYTES = 64 * 1024
 """The capacity of a pipe on Linux, so one read empties it."""

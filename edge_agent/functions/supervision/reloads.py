@@ -28,8 +28,6 @@ from .losses import LossCounters
 from .mailbox import MailboxRegistry
 from .process_handle import FunctionProcess, FunctionSource
 
-__all__ = ["RELOAD_TIMEOUT_S", "URGENT_WAIT_S", "ReloadCoordinator"]
-
 RELOAD_TIMEOUT_S = 30.0
 URGENT_WAIT_S = 30.0
 _BACKLOG_BATCHES = UNACKED_BATCHES_MAX - 1

@@ -18,8 +18,6 @@ from edgewater.system.backoff import Backoff
 from .mailbox import TRACKED_TOPICS_MAX
 from .restart_policy import BACKOFF_MAX_S, FAILING_MIN_S
 
-__all__ = ["ProcessEnd", "RepeatGuard"]
-
 _KEEP_BACKOFF = Backoff(FAILING_MIN_S, BACKOFF_MAX_S)
 
 

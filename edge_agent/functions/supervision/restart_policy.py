@@ -15,8 +15,6 @@ from edge_agent.functions.ipc_messages import CounterReport
 from edge_agent.functions.runner.restart_timing import HEALTHY_S
 from edgewater.system.backoff import Backoff
 
-__all__ = ["BACKOFF_MAX_S", "FAILING_MIN_S", "TIMEOUT_ADVICE", "RestartPolicy", "describe_next_restart"]
-
 FAILED_CALLS_MIN = 3
 FAILING_MIN_S = 30.0
 BACKOFF_MAX_S = 300.0

@@ -16,8 +16,6 @@ from urllib.parse import quote, quote_plus
 
 from .secret_parts import list_secret_parts
 
-__all__ = ["SECRET_NAMES", "SecretMasker", "list_config_secrets"]
-
 SECRET_NAMES = r"(?i:password|passwd|secret|token|credentials?|[_-]key|apikey)"  # noqa: S105 - this is a pattern
 _MASK = "***"
 _HEAD_CHARACTERS = 16

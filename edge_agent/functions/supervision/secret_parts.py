@@ -12,8 +12,6 @@ import re
 from collections.abc import Iterator
 from urllib.parse import quote, unquote, unquote_plus
 
-__all__ = ["list_secret_parts"]
-
 _PASSWORD_CHARACTERS_MIN = 4
 _TOKEN_CHARACTERS_MIN = 8
 _WORD_CHARACTERS_MAX = 15

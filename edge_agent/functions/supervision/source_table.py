@@ -18,8 +18,6 @@ from edgewater.system.shared_files.last_good_files import is_switched_off
 from .deployed_sources import DeployedRun, DeployedSource, DeploymentStatus
 from .process_handle import FunctionProcess, FunctionSource
 
-__all__ = ["SourceTable"]
-
 
 def _identify(deployed: DeployedSource | None) -> tuple[DeployedSource, bytes] | None:
     # Python considers 1, 1.0 and True equal, but a function can tell them apart.

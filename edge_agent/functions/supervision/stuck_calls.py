@@ -12,8 +12,6 @@ from edge_agent.functions.user_errors import CLEANUP_S
 from .deployed_sources import HUNG_AFTER_S
 from .process_handle import FunctionProcess
 
-__all__ = ["check_for_stuck_call", "get_kill_time_s", "kill_if_overdue"]
-
 LOAD_TIMEOUT_S = 120.0
 _FROZEN_AFTER_S = LOCATE_INTERVAL_S + 1.0
 """How long after its timeout a process that sends nothing at all is taken to be frozen."""

@@ -28,8 +28,6 @@ from typing import Any
 
 from edge_agent.functions.user_errors import format_user_error
 
-__all__ = ["JsonErrorMiddleware", "RequestCounters", "build_json_error"]
-
 log = logging.getLogger("edgewater.functions.http")
 
 Headers = list[tuple[str, str]]

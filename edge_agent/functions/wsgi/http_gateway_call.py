@@ -16,8 +16,6 @@ from edgewater.protocol.http_headers import combine_headers
 
 from .http_errors import App
 
-__all__ = ["call_wsgi_app"]
-
 
 def call_wsgi_app(app: App, call: Call) -> Reply:
     """Return the app's response as a Reply. Exceptions from the app propagate."""

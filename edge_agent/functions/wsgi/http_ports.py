@@ -20,8 +20,6 @@ from edgewater.errors import SettingsError, StopError, quote_value
 from edgewater.scripts.wsgi import mentions_app
 from edgewater.system.shared_files.last_good_files import locate
 
-__all__ = ["BACKLOG_MAX", "HttpPorts", "HttpSettings", "get_socket_url", "may_have_app", "open_listening_socket"]
-
 LOOPBACK = ("127.", "localhost", "::1", "ip6-localhost")
 BACKLOG_MAX = 512
 _PORT_MAX = 65_535

@@ -26,8 +26,6 @@ from edgewater.protocol.call_messages import Call, device_clock_s, error_reply, 
 from .http_gateway_call import call_wsgi_app
 from .http_server import THREADS, WsgiService, check_app, require_waitress
 
-__all__ = ["HttpRunner"]
-
 _REPORT_INTERVAL_S = 1.0
 
 

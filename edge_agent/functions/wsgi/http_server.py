@@ -35,8 +35,6 @@ from edgewater.protocol.http_headers import combine_headers
 from .http_errors import App, JsonErrorMiddleware, ReportError, RequestCounters, build_json_error
 from .http_ports import BACKLOG_MAX
 
-__all__ = ["THREADS", "WsgiService", "check_app", "make_app_file_predicate", "require_waitress"]
-
 THREADS = 4
 HEAD_BYTES_MAX = 32 * 1024
 IDLE_TIMEOUT_S = 30.0

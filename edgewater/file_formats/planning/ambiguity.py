@@ -6,8 +6,6 @@ import msgspec
 
 from edgewater.file_formats.plan import FileOptions
 
-__all__ = ["Answer", "Question", "apply_answer"]
-
 _CUMULATIVE_FIELDS = ("accept", "missing")
 
 

@@ -18,8 +18,6 @@ from .column_roles import assign_column_roles
 from .columns import AmbiguousFileError
 from .plan_description import format_timestamp, format_zoned_timestamp
 
-__all__ = ["try_answers"]
-
 CELLS_MAX = 50_000
 """A larger file is not planned again for each answer. Its answers are tried on its profile, and always asked."""
 _BYTES_MAX = limits.MIB // 4

@@ -7,8 +7,6 @@ from msgspec.structs import replace
 from edgewater.file_formats.plan import Plan
 from edgewater.protocol.fixed_phrases import describe_assumed_zone, is_assumed_zone_note
 
-__all__ = ["assume_zone", "has_assumed_zone"]
-
 
 def has_assumed_zone(plan: Plan) -> bool:
     return any(is_assumed_zone_note(note, plan.time.zone) for note in plan.notes)

@@ -11,8 +11,6 @@ from edgewater.file_formats.reading.number_formats import cell_shape, is_number,
 
 from .columns import ClassifiedColumn
 
-__all__ = ["clean_column", "detect_affixes", "find_list"]
-
 _AFFIXED_NUMBER = re.compile(r"[-(]?([$€£¥₹])?\s?-?\d[\d.,]*(\s?)([^\d\s.,:)+-][^\d\s)]{0,9}[23]?)?\)?")
 _LIST = re.compile(r"-?9+(\.9+)?(,-?9+(\.9+)?){2,}")
 

@@ -9,16 +9,6 @@ from edgewater.text.device_nouns import DEVICE_NOUNS
 
 from .columns import ClassifiedColumn
 
-__all__ = [
-    "describes_rows",
-    "is_measurement",
-    "is_status",
-    "name_words",
-    "names_devices",
-    "names_series",
-    "names_sources",
-]
-
 _DEVICE = (
     rf"{DEVICE_NOUNS}|sensor|probe|gauge|capteur|host|source|"
     r"site|plant|location|room|raum|household|building|well|poste|"

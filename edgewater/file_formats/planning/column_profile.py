@@ -26,8 +26,6 @@ from edgewater.file_formats.reading.number_formats import (
 )
 from edgewater.text.date_formats import parse_date_us
 
-__all__ = ["AMBIGUOUS_DATE", "DATE_ORDERS", "ColumnProfile", "DateProfile", "FileProfile", "profile_file"]
-
 SHAPES_MAX = 4096
 DISTINCT_MAX = 64
 _CHANGES_MAX = 60

@@ -17,8 +17,6 @@ from .own_exports import plan_export
 from .time_columns import plan_timestamps
 from .value_columns import ValueColumnPlanner
 
-__all__ = ["assign_column_roles"]
-
 
 def assign_column_roles(
     profile: FileProfile, options: FileOptions, notes: list[str], *, numbers_only: bool = False

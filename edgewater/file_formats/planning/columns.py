@@ -22,15 +22,6 @@ from edgewater.text.date_formats import classify_time
 from .ambiguity import Answer
 from .column_profile import ColumnProfile, FileProfile
 
-__all__ = [
-    "IDENTIFIER_COLUMN_NAMES",
-    "AmbiguousFileError",
-    "ClassifiedColumn",
-    "FileColumns",
-    "is_float",
-]
-
-
 IDENTIFIER_COLUMN_NAMES = re.compile(
     r"(?<![a-z])id(?![a-z])|station|sensor|device|gerät|geraet|node|meter|zähler|address|location|room|raum|site|serial",
     re.IGNORECASE,

@@ -13,16 +13,6 @@ from edgewater.text.date_formats import parse_date_us
 from .column_profile import DATE_ORDERS
 from .columns import IDENTIFIER_COLUMN_NAMES, ClassifiedColumn, FileColumns
 
-__all__ = [
-    "find_compact_pairs",
-    "is_compact_clock",
-    "is_named_as_date",
-    "is_named_as_time",
-    "name_lone_date",
-    "short_date_orders",
-    "short_dates",
-]
-
 _HHMM = re.compile(r"([01]\d|2[0-3])[0-5]\d|2400")
 _HHMMSS = re.compile(r"([01]\d|2[0-3])[0-5]\d[0-5]\d|240000")
 _PATTERN_NAME = re.compile(r"yymm|ddmmyy|mmddyy|hhmm", re.IGNORECASE)

@@ -29,8 +29,6 @@ from edgewater.text.plurals import count_of
 from .table_header import is_filler_row, read_header
 from .table_spans import find_table_spans
 
-__all__ = ["HEAD_ROWS", "TableLayout", "detect_dialect", "detect_layout", "detect_named_dialect", "read_first_lines"]
-
 HEAD_ROWS = 400
 _HEAD_CHARACTERS = 4 * limits.MIB
 _COMMENT_LINES_MAX = 5000

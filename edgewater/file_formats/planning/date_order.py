@@ -17,8 +17,6 @@ from .compact_times import short_date_orders, short_dates
 from .day_intervals import NO_INTERVAL, DayInterval
 from .plan_description import format_date_in_words
 
-__all__ = ["detect_date_order"]
-
 _PATTERN = re.compile("[-/.]".join([r"(d+|m+|y+|t+|j+|a+|g+)"] * 3))
 _WORD_PATTERN = re.compile(r"(?<![a-z])(dd?|mm?|yy|yyyy)[_ ]?(dd?|mm?)[_ ]?(dd?|yy|yyyy)(?![a-z])")
 """Matches M_D_YYYY and DDMMYYYY. It is stricter, because underscores and spaces also separate ordinary words."""

@@ -17,8 +17,6 @@ from .ambiguity import Answer
 from .columns import IDENTIFIER_COLUMN_NAMES, AmbiguousFileError, ClassifiedColumn, FileColumns
 from .numeric_timestamps import spells_dates
 
-__all__ = ["NO_INTERVAL", "DayInterval", "detect_day_interval"]
-
 _INTERVALS_PER_DAY = (24, 48, 96, 144, 288, 1440)
 """The usual numbers of intervals in a day. A daylight saving change adds or removes an hour's worth."""
 _INTERVAL_NAME = re.compile(

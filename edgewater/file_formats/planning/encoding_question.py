@@ -9,8 +9,6 @@ from edgewater.file_formats.reading.encodings import UndecodableTextError, check
 
 from .ambiguity import Answer, Question
 
-__all__ = ["ask_about_encoding"]
-
 _MEANINGS = {
     "cp1252": "Western European, from Windows",
     "utf-16": "Unicode, from Excel or PowerShell",

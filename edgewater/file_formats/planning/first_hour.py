@@ -14,8 +14,6 @@ from edgewater.text.date_formats import DAY_US
 from .ambiguity import Answer
 from .columns import AmbiguousFileError
 
-__all__ = ["choose_first_hour", "find_repeated_start"]
-
 _MEANINGS = {"first": "the first time, before the clocks went back", "second": "the second time, after they went back"}
 
 

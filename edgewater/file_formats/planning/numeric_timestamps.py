@@ -20,8 +20,6 @@ from .ambiguity import Answer
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 from .compact_times import is_named_as_date
 
-__all__ = ["NumericTimeDetector", "TimeScale", "spells_dates"]
-
 _SPREADSHEET_ZERO_US = -25_569 * DAY_US
 """1899-12-30, from which spreadsheets count days."""
 _TICKS_ZERO_US = -62_135_596_800_000_000

@@ -28,8 +28,6 @@ from edgewater.system.time_zones import WORKBOOK_ZONE_PROPERTY
 
 from .column_profile import FileProfile
 
-__all__ = ["detect_excel_export", "detect_parquet_export", "detect_text_export", "plan_export", "read_workbook_zone"]
-
 _LONG_COLUMNS = frozenset({"ts", "name", "value", "device"})
 _ORIGIN_COLUMNS = frozenset(
     {"epoch", "seq", "row", "function", "function_version", "received_at", "trace", "unset_clock"}

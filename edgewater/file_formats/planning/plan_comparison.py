@@ -10,8 +10,6 @@ from edgewater.file_formats.plan import Plan
 from edgewater.file_formats.reading.encodings import UndecodableTextError
 from edgewater.file_formats.reading.reader import read_batches
 
-__all__ = ["describe_plan_change", "give_same_readings", "without_statistics"]
-
 
 def without_statistics(plan: Plan) -> Plan:
     """Return the plan without the file's size, row count, time range and notes, and without the mark of its release."""

@@ -9,15 +9,6 @@ from edgewater.file_formats.reading.local_times import parse_timezone
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 
-__all__ = [
-    "describe_assumptions",
-    "describe_plan",
-    "format_date_in_words",
-    "format_timestamp",
-    "format_zoned_timestamp",
-    "plan_to_arguments",
-]
-
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - shown as UTC
 _LINES_MAX = 5
 _ORDERS = {"dmy": "day first", "mdy": "month first", "ymd": "year first"}

@@ -52,8 +52,6 @@ from .row_order import add_row_order
 from .spellings import add_spellings
 from .table_detection import check_single_table, detect_table
 
-__all__ = ["FileSource", "plan_file"]
-
 _SQL_ADVICE = "the command `edgewater import --sql QUERY` reads any layout that a DuckDB query can describe"
 
 _INFLUX_NOTE = (

@@ -10,8 +10,6 @@ from edgewater.file_formats.plan import TimePlan
 from edgewater.system.repeated_hour import RepeatedHour
 from edgewater.system.series_directions import SeriesDirections
 
-__all__ = ["add_row_order"]
-
 
 def add_row_order(
     time: TimePlan, directions: SeriesDirections, hour: RepeatedHour, scan: Callable[[TimePlan], RepeatedHour]

@@ -12,8 +12,6 @@ from edgewater.text.tables import align_columns
 
 from .plan_description import format_timestamp
 
-__all__ = ["SourceSummary", "summarize_source"]
-
 _NAMES_MAX = 10_000
 _NAMES_SHOWN = 20
 _REJECTED_SHOWN = 5

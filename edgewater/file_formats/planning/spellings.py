@@ -20,8 +20,6 @@ from edgewater.protocol.reading_values import looks_like_id
 
 from .column_profile import ColumnProfile, FileProfile
 
-__all__ = ["add_spellings", "without_added_spellings"]
-
 _Series = tuple[str, str]
 """A device and the name of a reading."""
 

@@ -14,8 +14,6 @@ from typing import NamedTuple
 from edgewater.file_formats.reading.cell_kinds import classify_cell, count_filled, is_time_heading
 from edgewater.file_formats.reading.number_formats import split_unit
 
-__all__ = ["Header", "find_name_row", "is_filler_row", "read_header"]
-
 Rows = Sequence[Sequence[str]]
 
 _DATE_PATTERN = re.compile(r"[dMy]{1,4}[-/.][dMy]{1,4}[-/.][dMy]{1,4}.*|HH:mm.*", re.IGNORECASE)

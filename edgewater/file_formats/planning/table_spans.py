@@ -17,8 +17,6 @@ from edgewater.file_formats.reading.number_formats import cell_shape
 
 from .table_header import find_name_row
 
-__all__ = ["TableSpan", "find_table_spans"]
-
 _HEADER_LINES_MAX = 30
 
 _NumberedRow = tuple[int, Sequence[str]]

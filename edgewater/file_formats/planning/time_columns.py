@@ -32,8 +32,6 @@ from .day_intervals import NO_INTERVAL, detect_day_interval
 from .numeric_timestamps import NumericTimeDetector, TimeScale
 from .time_parts import TimePartFinder
 
-__all__ = ["plan_timestamps"]
-
 _ZONE_IN_NAME = re.compile(r"(?<![A-Za-z])(?:UTC|GMT)(?:\s*([+-]\s?\d{1,2}(?::?\d{2})?))?(?![A-Za-z])", re.IGNORECASE)
 _TIME_WORDS = re.compile(
     r"iso\W?8601|rfc\W?3339|h\w*:min\w*|"

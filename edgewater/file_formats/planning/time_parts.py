@@ -12,8 +12,6 @@ from edgewater.text.date_formats import parse_date_us, parse_time_of_day
 from .columns import ClassifiedColumn, FileColumns
 from .compact_times import is_compact_clock, short_date_orders
 
-__all__ = ["TimePartFinder"]
-
 _NAMES = {
     "year": r"years?|yyyy|yy|yr|jahr|jaar|ann[ée]e|a[ñn]o|anno|år|vuosi|rok|年",
     "month": r"months?|mon|mo|mm|monat|maand|mois|m[eê]s|mese|kk|kuukausi|月",

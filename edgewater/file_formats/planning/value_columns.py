@@ -31,8 +31,6 @@ from .cell_cleanup import clean_column, detect_affixes, find_list
 from .column_names import is_measurement
 from .columns import AmbiguousFileError, ClassifiedColumn, FileColumns, is_float
 
-__all__ = ["ValueColumnPlanner"]
-
 _READING_NAME_COLUMN = re.compile(
     r"parameter|variable|metric|measurement|quantity|attribute|pollutant|field|channel|series|tag_?name|m(ess)?gr(ö|oe)ss?ß?e|kanal|"
     r"grandeur|datapoint|data point|\bkey\b|observed.?property|measurand",

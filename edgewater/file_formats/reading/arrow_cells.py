@@ -16,8 +16,6 @@ from typing import Any, overload
 
 from .optional_libraries import import_arrow_for_csv
 
-__all__ = ["ArrowCells", "find_small_remainders", "integer_range", "select_cells", "split_with_arrow"]
-
 CELLS_BEFORE_ARROW = 200_000
 """The first cells of a file are read without pyarrow, so that a small file does not pay for importing it."""
 ROWS_MIN = 128

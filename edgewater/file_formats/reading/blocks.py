@@ -25,8 +25,6 @@ from .json_tables import extract_json_rows, flatten_json
 from .parquet_rows import parquet_chunks
 from .spreadsheet_rows import excel_sheets
 
-__all__ = ["Block", "blocks", "take_rows"]
-
 _BLOCK_CELLS_MAX = 2_000_000
 
 

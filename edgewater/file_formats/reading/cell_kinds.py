@@ -10,8 +10,6 @@ from edgewater.text.date_formats import classify_time
 
 from .number_formats import MISSING_MARKERS, cell_shape, is_number, split_unit
 
-__all__ = ["classify_cell", "count_filled", "is_comment", "is_time_heading", "is_time_name", "is_unix_time"]
-
 _TIME_NAME = re.compile(
     r"time|date|zeit|datum|stamp|utc|gmt|\bts\b|_ts\b|hour|stunde|uhr|horodat|fecha|hora|heure|\bdata\b|\bora\b|epoch|ticks|"
     r"jahr|year|month|monat|\bday\b|\btag\b|\bmois\b|\bjour\b|\baño\b|\bmes\b|\bann[ée]e\b|tijd|\btid\b|dato|logged|messz|"

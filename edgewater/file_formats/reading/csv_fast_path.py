@@ -10,8 +10,6 @@ import csv
 import itertools
 from collections.abc import Sequence
 
-__all__ = ["columns_of"]
-
 
 def columns_of(lines: Sequence[str], delimiter: str, quote: str, width: int) -> list[Sequence[str]] | None:
     """Return the columns of `lines`, which include their line endings, or None unless they are clean with `width`

@@ -23,8 +23,6 @@ from .compression import DAMAGED_FILE_ERRORS, FileType
 from .csv_fast_path import columns_of
 from .encodings import open_text
 
-__all__ = ["Chunk", "Dialect", "csv_chunks", "find_column_gaps", "strip_byte_order_marks", "text_chunks"]
-
 LINE_CHARACTERS_MAX = limits.MIB
 RECORD_LINES_MAX = 100
 """A quoted cell that spans more lines than this is treated as an unterminated quote."""

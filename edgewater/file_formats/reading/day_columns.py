@@ -17,8 +17,6 @@ import msgspec
 from edgewater.file_formats.plan import DayColumns, FileOptions, TableFormat
 from edgewater.text.date_formats import DAY_US, classify_time, parse_time_of_day
 
-__all__ = ["detect_day_columns", "numbered_intervals", "spread_cells"]
-
 _SUMMARY_NAME = re.compile(r"(?i)(?<![a-z])(total|sum|summe|gesamt|max(imum)?|min(imum)?|avg|average|mean)(?![a-z])")
 _INTERVAL_NAME = re.compile(r"period|interval|slot|hour|stunde|block", re.IGNORECASE)
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")

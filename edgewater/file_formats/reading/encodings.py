@@ -16,8 +16,6 @@ from edgewater.errors import SettingsError, StopError, quote_value
 
 from .compression import FileType, open_decompressed, report_damage
 
-__all__ = ["DEFAULT_ENCODING", "UndecodableTextError", "check_text", "give_same_text", "open_text"]
-
 DEFAULT_ENCODING = "utf-8"
 _CHUNK_BYTES = limits.MIB
 _SAMPLE_MARGIN_BYTES = 40

@@ -15,8 +15,6 @@ from edgewater.file_formats.plan import CHUNK_ROWS
 from .compression import DAMAGED_FILE_ERRORS, FileType
 from .encodings import open_text
 
-__all__ = ["KEYS_MAX", "JsonChunk", "json_chunks"]
-
 JSON_VALUE_MAX = 64 * limits.MIB
 KEYS_MAX = 4096
 _BETWEEN = re.compile(r"(?:[\s,\x1e\ufeff]+|(?:#|//)[^\n]*\n)*")

@@ -14,8 +14,6 @@ from typing import Any, NamedTuple
 
 from .cell_kinds import classify_cell, is_time_name
 
-__all__ = ["extract_json_rows", "flatten_json"]
-
 Record = dict[str, Any]
 
 _UNNAMED = "\0value"

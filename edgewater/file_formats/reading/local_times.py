@@ -14,8 +14,6 @@ from edgewater.system.repeated_hour import RepeatedHour, SeriesOrder
 from edgewater.system.zone_offsets import HOUR_US, MINUTE_US, ZoneOffsets, format_local_time
 from edgewater.text.date_formats import DAY_US, parse_utc_offset
 
-__all__ = ["LocalTimes", "parse_timezone"]
-
 
 def parse_timezone(name: str) -> tzinfo:
     """Return the zone for an IANA name or an offset such as +01:00. Raise SettingsError if it is unknown."""

@@ -15,25 +15,6 @@ from dataclasses import dataclass, field
 
 from .arrow_cells import ArrowCells
 
-__all__ = [
-    "AMBIGUOUS_NUMBER",
-    "BOOLEAN_WORDS",
-    "MISSING_MARKERS",
-    "STATE_WORDS",
-    "SeparatorEvidence",
-    "analyze_separators",
-    "cell_shape",
-    "contradicts_decimal",
-    "conversion_factors",
-    "count_shapes",
-    "is_infinity",
-    "is_number",
-    "normalize_number",
-    "normalize_sign",
-    "split_unit",
-    "strip_affixes",
-]
-
 _DIGITS = str.maketrans("012345678\u2212", "999999999-") | {
     # Full-width digits, as East Asian keyboards produce them.
     **dict.fromkeys(range(0xFF10, 0xFF1A), "9"),

@@ -10,8 +10,6 @@ from edgewater.text.date_formats import DAY_US, SECOND_US
 
 from .arrow_cells import ArrowCells
 
-__all__ = ["LOCAL_UNITS", "MICROSECONDS_PER_UNIT", "parse_numeric_times"]
-
 MICROSECONDS_PER_UNIT = {
     "s": Decimal(1_000_000),
     "ms": Decimal(1000),

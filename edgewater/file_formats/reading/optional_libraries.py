@@ -11,8 +11,6 @@ from typing import Any
 from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
 
-__all__ = ["import_arrow_for_csv", "import_arrow_for_parquet", "import_calamine", "open_with_arrow"]
-
 
 def import_arrow_for_csv() -> Any:
     """Return pyarrow with its submodules `compute` and `csv`, or None if it is not installed."""

@@ -11,8 +11,6 @@ from edgewater.file_formats.plan import CHUNK_ROWS
 
 from .optional_libraries import import_arrow_for_parquet
 
-__all__ = ["parquet_chunks", "parquet_types"]
-
 
 def parquet_chunks(path: Path, after_row: int = 0, size: int = CHUNK_ROWS) -> Iterator[tuple[int, list[list[str]]]]:
     """Yield (zero-based number of the first row, string columns). The first chunk is the header, with the number -1.

@@ -40,8 +40,6 @@ from .number_formats import (
 )
 from .timestamp_parser import TimestampParser
 
-__all__ = ["CellCache", "keep_large_digits", "read_batches", "read_timed_blocks", "reading_name", "series_keys"]
-
 _CACHE_SIZE_MAX = 50_000
 _EXACT_MAX = float(1 << 53)
 """A float holds every integer below this exactly."""

@@ -21,8 +21,6 @@ from edgewater.file_formats.plan import (
     TimePlan,
 )
 
-__all__ = ["BatchBuilder", "RowSource", "build_source_plan", "require_readings"]
-
 _BATCH_BYTES = 2 * limits.MIB
 _READING_BYTES = 20
 

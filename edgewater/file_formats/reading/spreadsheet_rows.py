@@ -14,8 +14,6 @@ from edgewater.errors import StopError
 
 from .optional_libraries import import_calamine
 
-__all__ = ["excel_sheets"]
-
 WORKBOOK_BYTES_MAX = 512 * limits.MIB
 """For comparison, ten columns of a million rows, the most rows that a sheet can have, take 310 MiB."""
 

@@ -23,8 +23,6 @@ from edgewater.text.date_formats import (
 
 from .arrow_cells import ArrowCells
 
-__all__ = ["TextTimeParser", "UniformTimes"]
-
 _CACHE_SIZE_MAX = 100_000
 _MINUTE = re.compile(r"(?:[01]?\d|2[0-3]):[0-5]\d", re.ASCII)
 _SECOND = re.compile(r":([0-5]\d)(?:\.(\d{1,12}))?(Z|[+-]\d\d:?\d\d)?", re.ASCII)

@@ -9,8 +9,6 @@ from datetime import date, timedelta
 
 from edgewater.text.date_formats import parse_year
 
-__all__ = ["CALENDAR_PARTS", "join_time_parts", "split_short_date"]
-
 CALENDAR_PARTS = ("year", "month", "day", "hour", "minute", "second")
 """The meanings of three or more time columns if the plan names none."""
 _WHOLE_NUMBER = re.compile(r"(\d+)[.,]0*")

@@ -18,8 +18,6 @@ from .numeric_times import LOCAL_UNITS, parse_numeric_times
 from .text_times import TextTimeParser
 from .time_components import join_time_parts
 
-__all__ = ["TimestampParser"]
-
 _DAY_STATE = "\nday "
 """Begins the keys in `states` that hold the last time of day and the number of days, in a file without dates."""
 

@@ -17,8 +17,6 @@ from typing import BinaryIO
 
 from .durable_folders import sync_folder
 
-__all__ = ["Sync", "open_replacement"]
-
 
 class Sync(enum.Enum):
     """How much of a replacement is synced to disk."""

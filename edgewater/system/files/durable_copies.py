@@ -17,17 +17,6 @@ from typing import NamedTuple
 
 from edgewater.limits import MIB
 
-__all__ = [
-    "PIECE_BYTES",
-    "Checksum",
-    "check_database",
-    "compute_checksum",
-    "copy_database",
-    "copy_file",
-    "is_database",
-    "set_mode",
-]
-
 PIECE_BYTES = 4 * MIB
 _SQLITE = b"SQLite format 3\0"
 

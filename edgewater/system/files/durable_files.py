@@ -8,8 +8,6 @@ from pathlib import Path
 
 from .durable_folders import sync_folder
 
-__all__ = ["create_file", "sync_entry", "sync_saved_file"]
-
 _CANNOT_SYNC = (errno.EINVAL, errno.EROFS, errno.ENOTSUP)
 """The errors of a file system that has no fsync, such as a read-only image or a virtual machine's shared folder."""
 

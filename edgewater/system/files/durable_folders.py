@@ -13,8 +13,6 @@ import os
 import sys
 from pathlib import Path
 
-__all__ = ["make_data_folder", "make_folder", "sync_folder"]
-
 _DATA_FOLDER_MODE = 0o750
 _DEFAULT_DATA_FOLDER = "edgewater-data"
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import errno
 
-__all__ = ["HAS_LOCKS", "try_lock", "unlock"]
-
 HAS_LOCKS = True
 """False on Windows, which has no `flock`. Only a laptop's work runs there, and it shares no folder with a service."""
 try:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-__all__ = ["FileVersion", "file_version"]
-
 FileVersion = tuple[int, ...] | None
 
 

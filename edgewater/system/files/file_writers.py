@@ -12,8 +12,6 @@ from edgewater.system.processes.container import is_container
 
 from .mounts import find_mount
 
-__all__ = ["describe_other_writers"]
-
 _WINDOWS_FILE_SYSTEMS = ("9p", "drvfs", "virtiofs", "cifs", "exfat", "fuseblk", "vboxsf", "vfat")
 """On these, the mount's options usually set the mode of all files. WSL mounts Windows drives with the first three."""
 

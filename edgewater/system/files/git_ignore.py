@@ -13,8 +13,6 @@ from pathlib import Path
 
 from .durable_files import sync_entry
 
-__all__ = ["IGNORE_FILE", "ignore_in_git"]
-
 log = logging.getLogger(__name__)
 
 IGNORE_FILE = ".gitignore"

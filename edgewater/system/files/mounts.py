@@ -7,8 +7,6 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["Mount", "find_mount"]
-
 _MOUNTS = Path("/proc/self/mounts")
 
 

@@ -14,8 +14,6 @@ from pathlib import Path
 
 from .mounts import find_mount
 
-__all__ = ["choose_large_files_folder"]
-
 _USUAL_FOLDER = "/tmp"  # noqa: S108 - callers create their files with `tempfile`
 _DISK_FOLDER = "/var/tmp"  # noqa: S108 - as above
 

@@ -14,8 +14,6 @@ from typing import NamedTuple
 from edgewater.errors import StopError
 from edgewater.system.operating_system import set_keepalive_idle
 
-__all__ = ["Address", "client_host", "enable_tcp_keepalive", "format_host_port", "is_loopback", "listen_error"]
-
 KEEPALIVE_AFTER_S = 60
 KEEPALIVE_EVERY_S = 10
 KEEPALIVE_TRIES = 6

@@ -12,8 +12,6 @@ import contextlib
 import socket
 import time
 
-__all__ = ["ProbeSession"]
-
 _CONNECT, _CONNACK, _PUBLISH, _SUBSCRIBE, _SUBACK, _DISCONNECT = 0x10, 0x20, 0x30, 0x82, 0x90, 0xE0
 _TYPE_MASK = 0xF0
 _CLEAN_SESSION, _HAS_PASSWORD, _HAS_USER = 0x02, 0x40, 0x80

@@ -12,8 +12,6 @@ import socket
 import sys
 from contextlib import ExitStack
 
-__all__ = ["claim_name"]
-
 
 def claim_name(name: str) -> ExitStack | None:
     """Return a claim that lasts until it is closed, or None if `name` is already claimed."""

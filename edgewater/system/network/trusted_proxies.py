@@ -6,8 +6,6 @@ import ipaddress
 
 from edgewater.errors import SettingsError, quote_value
 
-__all__ = ["Address", "Network", "parse_peer_address", "parse_trusted_proxies"]
-
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

@@ -7,8 +7,6 @@ import os
 from edgewater.limits import MIB
 from edgewater.system.processes.machine_memory import read_memory_bytes
 
-__all__ = ["SMALL_MACHINE_BYTES", "get_allocator_variables"]
-
 # By default each allocator keeps freed memory for each thread, and these processes have many mostly idle ones.
 _VARIABLES = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",

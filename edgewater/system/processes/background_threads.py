@@ -6,8 +6,6 @@ import signal
 import threading
 from collections.abc import Callable
 
-__all__ = ["start_thread_without_signals"]
-
 
 def start_thread_without_signals(target: Callable[[], None], name: str) -> threading.Thread:
     """Start a daemon thread with all signals blocked, so that the main thread can still delay them by blocking them."""

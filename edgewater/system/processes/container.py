@@ -15,8 +15,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import make_data_folder
 from edgewater.system.files.mounts import find_mount
 
-__all__ = ["CONTAINER_VARIABLE", "get_stable_hostname", "is_container", "prepare_volume"]
-
 CONTAINER_VARIABLE = "EDGEWATER_CONTAINER"
 _HOSTNAME_FILE = "hostname"
 _DOCKER_DESKTOP_BIND_MOUNT = "fakeowner"

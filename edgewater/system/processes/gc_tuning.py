@@ -6,8 +6,6 @@ import gc
 import threading
 import time
 
-__all__ = ["tune_garbage_collector"]
-
 _YOUNG_OBJECTS = 50_000
 _INTERVAL_S = 60.0
 _MAX_CPU_SHARE = 0.001

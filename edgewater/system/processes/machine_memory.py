@@ -7,16 +7,6 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path, PurePosixPath
 
-__all__ = [
-    "count_oom_kills",
-    "has_free_swap",
-    "has_memory_controller",
-    "read_free_memory",
-    "read_memory_bytes",
-    "read_memory_limit",
-    "read_physical_memory",
-]
-
 _WINDOWS_BYTES = 8 * 1024**3
 """The memory that a laptop with Windows is assumed to have, because the standard library cannot tell."""
 

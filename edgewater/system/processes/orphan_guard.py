@@ -18,8 +18,6 @@ from collections.abc import Callable
 
 from edgewater.system.macos import read_process_state
 
-__all__ = ["start_guard"]
-
 _START_TOLERANCE_S = 5.0
 """How much later than its registration a child may appear to have started, because the clock may have been set."""
 

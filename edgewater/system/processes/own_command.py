@@ -5,10 +5,6 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-__all__ = [
-    "edgewater_command",
-]
-
 
 def edgewater_command(*arguments: str | Path) -> tuple[str, ...]:
     """Return the command line for `edgewater ...` in this interpreter, ignoring modules in the current directory."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import sys
 
-__all__ = ["get_user_id", "is_root"]
-
 
 def get_user_id() -> int:
     """Return the owner that `stat` reports for this process's files. On Windows, that is 0 for every file."""

@@ -12,8 +12,6 @@ import signal
 
 from edgewater.system.operating_system import IS_MACOS
 
-__all__ = ["open_pidfd", "send_signal"]
-
 # These numbers are the same on x86-64 and ARM.
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434

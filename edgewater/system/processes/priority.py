@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-__all__ = ["ChildPriority", "child_priority"]
-
 _NICE_INCREMENT = 10
 
 

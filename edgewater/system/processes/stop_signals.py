@@ -23,17 +23,6 @@ from .background_threads import start_thread_without_signals
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-__all__ = [
-    "SigtermInterrupt",
-    "accept_interrupt",
-    "exit_on_sigterm",
-    "handle_stop_signals",
-    "handle_stop_signals_in_loop",
-    "interrupt_on_stop_signals",
-    "is_ctrl_c_an_interrupt",
-    "record_ctrl_c",
-]
-
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _REPEAT_AFTER_S = 0.1
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 
-__all__ = ["Wakeup"]
-
 
 class Wakeup:
     """A pipe that is readable from `wake()` until `clear()`. Repeated wakes in between cost only one system call."""

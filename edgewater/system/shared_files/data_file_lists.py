@@ -15,8 +15,6 @@ from edgewater.system.files.file_versions import FileVersion
 
 from .last_good_files import copy_path
 
-__all__ = ["read_data_file_list", "write_data_file_list"]
-
 
 def write_data_file_list(folder: Path, script: Path, versions: Mapping[Path, FileVersion]) -> None:
     """Replace the list of the files that `script` has loaded. Raise OSError if it cannot be written."""

@@ -17,8 +17,6 @@ from types import CodeType, ModuleType
 
 import msgspec
 
-__all__ = ["check_imports", "encode_copies", "install_copies", "remember_lines"]
-
 _FILE_LOADERS = (
     (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES),
     (machinery.SourceFileLoader, machinery.SOURCE_SUFFIXES),

@@ -14,17 +14,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
-__all__ = [
-    "EARLIEST_US",
-    "LAG_MIN_US",
-    "ClockEvidence",
-    "TimeSource",
-    "choose_time_source",
-    "is_clock_reliable",
-    "is_clock_set",
-    "is_set_only_since_boot",
-]
-
 EARLIEST_US = 1_735_689_600_000_000
 """2025-01-01 UTC. No device ran this program before then."""
 LAG_MIN_US = 120_000_000

@@ -15,8 +15,6 @@ from edgewater.system.operating_system import IS_MACOS, read_time_since_boot_ns
 
 from .sync_check import ClockEvidence, is_clock_reliable
 
-__all__ = ["CorrectedClock", "DeviceClocks", "LinuxClocks", "is_time_sure", "read_boot_id"]
-
 _TIME_SERVICE_PATHS = ("run/systemd/timesync", "run/chrony", "run/ntpd.pid", "run/openntpd.sock")
 """The paths that exist while systemd-timesyncd, chrony, ntpd or OpenNTPD is running."""
 _SYNCHRONISED = "run/systemd/timesync/synchronized"

@@ -10,8 +10,6 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from .records import build_lost_end_notice, describe_call
 from .table import REMOVED, CallRecord, CallTarget
 
-__all__ = ["FAILURES", "FAILURE_PERIOD", "CallFailures"]
-
 FAILURES = ("failed", "unknown", "refused", "expired")
 FAILURE_PERIOD = timedelta(hours=1)
 """A call that has failed for good is reported for this long, unless a later one for its target succeeds."""

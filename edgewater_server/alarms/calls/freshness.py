@@ -12,8 +12,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from .records import is_stale
 from .table import STALE, CallRecord
 
-__all__ = ["refresh_measured_at"]
-
 
 def refresh_measured_at(
     records: list[CallRecord], rules: AlarmConfig, snapshot: InternalSnapshot, now: datetime

@@ -11,8 +11,6 @@ from collections.abc import Iterable
 
 from .table import CallRecord, CallTarget
 
-__all__ = ["HeldCalls"]
-
 HELD_MAX = 1000
 
 

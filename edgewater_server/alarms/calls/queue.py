@@ -51,8 +51,6 @@ from .records import (
 from .restarts import RestartWatch
 from .table import REMOVED, CallRecord, CallTarget, build_call_rows, load_relevant_calls
 
-__all__ = ["CallQueue"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 ATTEMPTS_MAX = 64

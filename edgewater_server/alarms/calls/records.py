@@ -20,21 +20,6 @@ from edgewater_server.gateway.call_rules import CallRule
 
 from .table import CallRecord
 
-__all__ = [
-    "build_end",
-    "build_lost_end_notice",
-    "build_start",
-    "describe_call",
-    "find_refusal",
-    "find_rule",
-    "format_alarm_header",
-    "get_receiver",
-    "is_stale",
-    "may_be_superseded",
-    "may_repeat",
-    "renew",
-]
-
 
 def build_start(rules: AlarmConfig, receiver: CallReceiver, entry: AlarmRecord, text: str, now: datetime) -> CallRecord:
     """Return the call for an alarm that has been raised. It has no number yet."""

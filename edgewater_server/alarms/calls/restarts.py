@@ -25,8 +25,6 @@ from .attempt import CallResult, RunCheck
 from .records import build_lost_end_notice, find_refusal, find_rule, get_receiver, may_repeat
 from .table import STALE, CallRecord, CallTarget
 
-__all__ = ["Restart", "RestartWatch"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 CHECK_INTERVAL_S = 10.0

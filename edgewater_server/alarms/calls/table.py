@@ -14,8 +14,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.alarm_tables import ALARM_TABLES
 from lake.tables.schema import arrow_schema
 
-__all__ = ["REMOVED", "STALE", "CallRecord", "CallTarget", "build_call_rows", "load_relevant_calls"]
-
 CallTarget = tuple[str, str]
 """A device and a function. Calls for one target are made one at a time, and a newer one supersedes an older one."""
 

@@ -33,8 +33,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .wanted import Demand, Demands, TargetKey
 
-__all__ = ["DemandFinder", "explain_lapse"]
-
 _BEHIND_S_MIN = 60.0
 """A smaller delay is not blamed for a lapse, unless it is half of `expires`."""
 

@@ -17,8 +17,6 @@ from .tables import ControlRequest, Source, Verdict
 from .target import Target
 from .wanted import Demand, Demands
 
-__all__ = ["refuse_request", "restrict_demands"]
-
 _DIFFERING_CONTROL = (
     "the host that runs the alarms now has other settings for this control than the first host, so it sends nothing; "
     "start the first host, or pull the project on the others"

@@ -12,8 +12,6 @@ from edgewater_server.mqtt_broker.command_topics import DEVICE_FIELD, fill_comma
 
 from .target import Target
 
-__all__ = ["apply_heard_names"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 

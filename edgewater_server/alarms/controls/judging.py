@@ -13,8 +13,6 @@ from edgewater_server.alarms.definition.controls import OFF
 from .tables import AUTO, ControlRequest, Verdict
 from .target import Target
 
-__all__ = ["judge_request"]
-
 AGE_MAX_S = 15.0
 _CLOCK_SKEW_MAX_S = 2.0
 

@@ -20,8 +20,6 @@ from edgewater_server.status.presence_lists import ServiceDevices, read_service_
 from edgewater_server.status.reader import observe_services
 from stream_jobs.presence.availability import JITTER_S, find_announced_state
 
-__all__ = ["Availability", "LiveDevices"]
-
 _SEEN_BEFORE_S = 1.5
 """A message waits in the mapping's batch, by default for half a second, before the log dates its arrival."""
 _LISTED_AFTER_S = 5.0

@@ -35,8 +35,6 @@ from stream_jobs.mqtt_client.host_brokers import list_brokers
 from .publisher import BrokerPublisher, Command
 from .transport import INTERNAL_ERROR, RunResult, SendOutcome, SendResult
 
-__all__ = ["NetworkTransport"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _CALLS_MAX = 64

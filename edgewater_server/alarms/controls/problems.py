@@ -22,8 +22,6 @@ from .tables import Source, State, TargetRecord, format_value
 from .target import RESTORED, Target, Withheld
 from .target_set import TARGETS_MAX
 
-__all__ = ["PROBLEMS_MAX", "list_blocked_controls", "list_notices", "list_problems", "make_notice", "update_state"]
-
 UNCONFIRMED_S = 120.0
 PROBLEMS_MAX = 50
 _UNREPORTED_S = 600.0

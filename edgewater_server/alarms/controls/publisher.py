@@ -26,8 +26,6 @@ from stream_jobs.mqtt_client.paho_client import build_expiry
 
 from .transport import INTERNAL_ERROR, SendOutcome, SendResult
 
-__all__ = ["BrokerPublisher", "Command"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _CONNECT_TIMEOUT_S = 3.0

@@ -22,8 +22,6 @@ from .tables import Source, TargetRecord
 from .target import Target
 from .wanted import TargetKey
 
-__all__ = ["Removals"]
-
 
 class Removals:
     """The controls before the latest edit. `targets` are the removed ones whose attempt with off has not ended."""

@@ -15,17 +15,6 @@ from edgewater_server.alarms.definition.controls import OFF, ON, Control
 
 from .tables import State, TargetRecord
 
-__all__ = [
-    "AMBIGUOUS",
-    "Actuator",
-    "Match",
-    "get_actuator",
-    "identify_actuator",
-    "is_held_back",
-    "is_stopped_at_device",
-    "match_records",
-]
-
 AMBIGUOUS = "after an edit, it may be an actuator that was switched off, paused or past its `set_for`"
 
 

@@ -15,8 +15,6 @@ from lake.user_transactions.commit import publish_all
 from .tables import AUTO, CONTROL_REQUESTS, ControlRequest, build_request_rows, format_value, load_request
 from .views import ControlView
 
-__all__ = ["VERDICT_TIMEOUT_S", "check_value", "submit_request", "wait_for_verdict"]
-
 VERDICT_TIMEOUT_S = 20.0
 """The service refuses a request that is older than 15 s, so one that has no verdict after this time starts nothing."""
 

@@ -24,20 +24,6 @@ from .reports import confirms
 from .tables import TargetRecord, Value
 from .target import EARLY_S, Target
 
-__all__ = [
-    "BOOTS_MAX",
-    "Presence",
-    "apply_presence",
-    "apply_report",
-    "is_restarting",
-    "note_answer",
-    "note_checked_run",
-    "note_crash",
-    "note_start",
-    "note_success",
-    "was_restarted",
-]
-
 BOOTS_MAX = 3
 _BOOTS_WITHIN_S = 600.0
 _JITTER_S = 1.0

@@ -26,8 +26,6 @@ from .target import DEADLINE_S, REPORT_WAIT_S, Round, Target, Withheld
 from .transport import ControlTransport, RunResult, SendOutcome, SendResult
 from .wanted import TargetKey
 
-__all__ = ["ControlSender", "find_reason_to_withhold"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 ATTEMPTS_MAX = 32

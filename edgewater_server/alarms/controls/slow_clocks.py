@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["LAG_MIN_US", "ReadingLag"]
-
 LAG_MIN_US = 1_000_000
 _JITTER_US = 2_000_000
 """Many devices send whole seconds, and a message waits in a batch."""

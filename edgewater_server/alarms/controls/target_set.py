@@ -39,8 +39,6 @@ from .tables import CONTROLS, Declaration, State, TargetRecord, build_control_ro
 from .target import ENDED_FORCE, Target
 from .wanted import TargetKey
 
-__all__ = ["TARGETS_MAX", "TargetSet"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 TARGETS_MAX = 1000

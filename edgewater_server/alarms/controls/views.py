@@ -13,16 +13,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .tables import Declaration, Source, State, TargetRecord, Value, format_value, load_controls
 
-__all__ = [
-    "ControlView",
-    "Headline",
-    "build_headline",
-    "describe_control",
-    "explain_control",
-    "limit_view",
-    "list_controls",
-]
-
 
 class ControlView(msgspec.Struct, frozen=True, kw_only=True):
     """A control on one device. `kind` is "switch" or "number", and `TargetRecord` describes the other fields.

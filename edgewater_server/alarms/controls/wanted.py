@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from .tables import Source, TargetRecord, Value
 
-__all__ = ["Demand", "Demands", "TargetKey", "Wanted", "find_wanted"]
-
 
 class TargetKey(NamedTuple):
     """The names of a control and of a device that has it."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from edgewater_server.alarms.silence.ingest_status import IngestStatus
 
-__all__ = ["WorkerProgress"]
-
 
 class WorkerProgress:
     """Follows the workers' offsets. Unlike `committed_until`, it ignores brokers that are down. Times are monotonic."""

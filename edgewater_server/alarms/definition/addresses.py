@@ -11,8 +11,6 @@ from edgewater.errors import SettingsError
 
 from .config_types import fill_template
 
-__all__ = ["MailServer", "WebAddress", "parse_mail_server", "parse_web_address"]
-
 _SUBMISSION_PORT = 587
 _SMTPS_PORT = 465
 _ENCODING_ADVICE = "in a user or password, write %23 for #, %2F for / and %3F for ?"

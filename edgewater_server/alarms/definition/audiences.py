@@ -14,15 +14,6 @@ from edgewater.status.notices import Notice
 from .config import AlarmConfig
 from .config_types import AlarmRule, RuleKind
 
-__all__ = [
-    "check_audiences",
-    "choose_for_control",
-    "choose_for_outage",
-    "choose_substitutes",
-    "list_excluded",
-    "list_operators",
-]
-
 
 def list_excluded(config: AlarmConfig) -> set[str]:
     """Return the receivers with `built_in = false`, which a selector implies."""

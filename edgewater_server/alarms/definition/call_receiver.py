@@ -18,8 +18,6 @@ from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
 from .config_types import FIELD, parse_seconds
 
-__all__ = ["ARGUMENT_FIELDS", "CallReceiver", "check_repeat_is_safe", "parse_call_receiver", "parse_function"]
-
 ARGUMENT_FIELDS = ("alarm", "number", "device", "site", "reading", "value", "bound", "severity", "text")
 _PATH = re.compile(r"[\w.~/-]*", re.ASCII)
 

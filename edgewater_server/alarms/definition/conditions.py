@@ -20,8 +20,6 @@ from lake.tables.sql_quoting import quote_identifier
 from .config_types import FIELD, Change, RuleKind, parse_seconds
 from .keys import RULE_KEYS
 
-__all__ = ["list_conditions", "parse_condition"]
-
 _FIELDS = ("name", "device", "site", "reading", "value", "unit", "bound", "since")
 _WITHIN_S_MAX = 3600
 _TIMES_MAX = 60

@@ -45,8 +45,6 @@ from .stored_words import add_stored_numbers, parse_valid_mappings
 if TYPE_CHECKING:
     from stream_jobs.mappings.definition.rules import Mapping
 
-__all__ = ["HOME_ASSISTANT", "AlarmConfig"]
-
 ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000
 HOME_ASSISTANT = "[home_assistant]"

@@ -19,23 +19,6 @@ from lake.query.macros.series_spans import UNAVAILABLE_TEXTS
 from .id_values import is_among
 from .schedules import WeeklySchedule
 
-__all__ = [
-    "FIELD",
-    "AlarmRule",
-    "Change",
-    "ControlValue",
-    "DeviceDetails",
-    "ProjectPaths",
-    "Receiver",
-    "ReceiverKind",
-    "ResultExport",
-    "RuleKind",
-    "fill_template",
-    "is_unavailable",
-    "parse_seconds",
-    "sanitize_field",
-]
-
 FIELD = re.compile(r"\{([\w.]+)\}")
 _FIELD_CHARACTERS_MAX = 200
 

@@ -25,8 +25,6 @@ from .controls import VALUE_FIELD, Control
 from .keys import BROKER_KEYS, CONTROL_KEYS
 from .receiver_config import ReceiverParser
 
-__all__ = ["CONTROLS_MAX", "ControlParser"]
-
 CONTROLS_MAX = 1000
 _NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)
 _DURATIONS = ("1s", "365d")

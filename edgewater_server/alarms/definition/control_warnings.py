@@ -15,8 +15,6 @@ from .config_types import AlarmRule, RuleKind
 from .controls import Control
 from .message_fields import format_topic
 
-__all__ = ["check_controls"]
-
 
 def check_controls(config: AlarmConfig, file: Path) -> list[str]:
     """Return the warnings about the controls of `file`, each with its line."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Self
 
-__all__ = ["IdNumber", "is_among"]
-
 
 class IdNumber(float):
     """The number of an id, with its text. Thresholds see a number, and a state matches either form."""

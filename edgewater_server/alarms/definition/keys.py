@@ -7,19 +7,6 @@ from __future__ import annotations
 
 from lake.devices.selector import SELECTOR_KEYS
 
-__all__ = [
-    "BROKER_KEYS",
-    "CALL_KEYS",
-    "CONDITION_KEYS",
-    "CONTROL_KEYS",
-    "HOME_ASSISTANT_KEYS",
-    "MAIL_KEYS",
-    "RECEIVER_KINDS",
-    "RECEIVER_OPTIONS",
-    "RESULT_KEYS",
-    "RULE_KEYS",
-]
-
 RULE_KEYS = {
     "name": "Required. It identifies the rule.",
     **SELECTOR_KEYS,

@@ -8,8 +8,6 @@ from typing import Any
 
 from .config_types import fill_template
 
-__all__ = ["FIELDS", "fill_json_template", "format_topic"]
-
 FIELDS = (
     "alarm",
     "event",

@@ -30,8 +30,6 @@ from .keys import BROKER_KEYS, CALL_KEYS, MAIL_KEYS, RECEIVER_KINDS, RECEIVER_OP
 from .message_fields import FIELDS
 from .schedules import WeeklySchedule
 
-__all__ = ["ReceiverParser", "list_kinds"]
-
 _TLS_KEYS = ("ca_file", "identity")
 _KEYS_BY_KIND: dict[ReceiverKind, tuple[str, ...]] = {
     "mail": ("quiet",),

@@ -14,8 +14,6 @@ from edgewater.text.name_patterns import make_matcher
 from stream_jobs.cluster.digests import compute_digest, remove_passwords
 from stream_jobs.cluster.rule_difference import EntryKind
 
-__all__ = ["compute_rule_digests"]
-
 
 def compute_rule_digests(tables: Mapping[str, Any], project_zone: str | None) -> dict[str, str]:
     """Return the entries for `compare_rules()`, from the tables of a valid settings file."""

@@ -13,8 +13,6 @@ from edgewater.text.plurals import count_of
 
 from .config import AlarmConfig
 
-__all__ = ["RulesFile"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _EMPTY_GRACE_S = 1.0

@@ -8,8 +8,6 @@ from datetime import datetime, timedelta, tzinfo
 
 from edgewater.errors import RejectError, quote_value
 
-__all__ = ["WeeklySchedule"]
-
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY = f"({'|'.join(_DAYS)})"
 _TIME = r"((?:[01]?\d|2[0-3]):[0-5]\d|24:00)"

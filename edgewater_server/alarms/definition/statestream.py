@@ -18,8 +18,6 @@ from edgewater.text.name_patterns import make_matcher
 from lake.devices.selector import Selector
 from stream_jobs.mappings.definition.topic_patterns import NameTemplate
 
-__all__ = ["StatestreamDevices"]
-
 _USUAL_BASES = ("statestream", "homeassistant")
 
 

@@ -26,8 +26,6 @@ from .config_types import AlarmRule
 if TYPE_CHECKING:
     from stream_jobs.mappings.definition.rules import Mapping, MappingRule
 
-__all__ = ["StoredWord", "add_stored_numbers", "find_text_mapping", "list_stored_words", "parse_valid_mappings"]
-
 
 class StoredWord(NamedTuple):
     """A rule's word, and a number that a mapping stores for it. `doubt` says why that number is ambiguous, if it is."""

@@ -18,8 +18,6 @@ from edgewater_server.alarms.receivers.notification import Notification
 
 from .retries import Retry
 
-__all__ = ["BATCH_MESSAGES_MAX", "KEY_MESSAGES_MAX", "choose_for_person", "choose_for_program"]
-
 BATCH_MESSAGES_MAX = 1000
 KEY_MESSAGES_MAX = 10
 _REFUSING_KINDS = ("http", "mqtt", "kafka")

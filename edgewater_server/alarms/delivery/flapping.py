@@ -15,8 +15,6 @@ from edgewater_server.alarms.receivers.notification import Notification
 from .batches import KEY_MESSAGES_MAX
 from .budgets import HOUR_S
 
-__all__ = ["describe_flapping", "find_backlogged_keys"]
-
 _BACKLOG_AFTER_S = 5.0
 
 

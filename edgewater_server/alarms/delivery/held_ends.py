@@ -30,8 +30,6 @@ from lake.devices.expectation import may_be_silent
 
 from .outbox import NotificationOutbox
 
-__all__ = ["HeldEndReleaser"]
-
 _HELD_S_MAX = 86_400.0
 _PRECISION_S = 1.0
 

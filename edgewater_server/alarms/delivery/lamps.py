@@ -11,8 +11,6 @@ from edgewater_server.alarms.tracking.tracker import AlarmTracker
 
 from .outbox import NotificationOutbox
 
-__all__ = ["LitLamps"]
-
 
 class LitLamps:
     """The state during one pass. An alarm whose end is held counts as open."""

@@ -37,8 +37,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST
 from .stored_messages import decode_message, get_destination, get_position, query_last_ends, query_relevant_messages
 from .wording import build_fields, qualify_end, redact_record, summarize_record
 
-__all__ = ["NotificationOutbox"]
-
 _SCHEMA = arrow_schema(ALARM_TABLES[MESSAGES])
 _REGISTRY_FIELDS = ("name", "unit")
 """The fields that an edit of the registry would change. They keep their first value, as they may be in an address."""

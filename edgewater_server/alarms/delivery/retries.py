@@ -12,8 +12,6 @@ from edgewater.system.backoff import Backoff
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers.failures import RetryLaterError, UnconfirmedError
 
-__all__ = ["BACKOFF_RANGE_S", "REPEAT_AFTER_S", "Retry"]
-
 BACKOFF_RANGE_S = (1.0, 300.0)
 REPEAT_AFTER_S = 300.0
 """The pause before the second repeat of a message that may have arrived."""

@@ -11,8 +11,6 @@ from edgewater_server.alarms.receivers.notification import SENT, Notification
 from edgewater_server.alarms.tracking.table import ALARMS, MESSAGES
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["decode_message", "get_destination", "get_position", "query_last_ends", "query_relevant_messages"]
-
 _WAITING = "(sent_at IS NULL OR answer = '')"
 """A message that was moved away and back has `sent_at`, because a merged column cannot become null again."""
 

@@ -12,8 +12,6 @@ from edgewater_server.alarms.receivers.destinations import Destination, split_re
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.alarms.receivers.notification import SENT, Notification
 
-__all__ = ["send_trial"]
-
 _TEXT = "Edgewater can reach you: alarms will arrive like this."
 
 

@@ -12,8 +12,6 @@ from edgewater_server.alarms.tracking.redaction import redact_alarm
 from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.devices.reading_settings import get_reading_setting
 
-__all__ = ["build_fields", "qualify_end", "redact_record", "summarize_record"]
-
 
 def redact_record(entry: AlarmRecord) -> AlarmRecord:
     """Return the alarm as a limited viewer sees it. Its site stays, because its receivers were chosen at that site."""

@@ -10,15 +10,6 @@ from edgewater_server.status.device_stats import DevicePresence
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.final_definitions import get_final_s, plan_final_table
 
-__all__ = [
-    "MARGIN_S",
-    "SendIntervals",
-    "add_margin_s",
-    "find_table_delay_s",
-    "get_send_interval_s",
-    "update_send_intervals",
-]
-
 MARGIN_S = 60.0
 """The time that connecting, sending and writing may add to a delay."""
 

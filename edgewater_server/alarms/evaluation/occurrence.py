@@ -13,19 +13,6 @@ from edgewater.text.tables import escape_text
 from edgewater_server.alarms.definition.config_types import FIELD, AlarmRule, RuleKind, fill_template, sanitize_field
 from lake.devices.reading_settings import get_reading_setting
 
-__all__ = [
-    "NOT_EXPECTED",
-    "NOT_WATCHED",
-    "OUTSIDE_HOURS",
-    "RETIRED_DEVICE",
-    "RULE_CHANGED",
-    "UNAVAILABLE",
-    "AlarmKey",
-    "Occurrence",
-    "format_alarm_time",
-    "format_end",
-]
-
 # The reasons for which an alarm ends although its device has not recovered:
 NOT_EXPECTED = "it is not expected any more"
 NOT_WATCHED = "it is not watched any more"

@@ -12,8 +12,6 @@ from lake.tables.sql_quoting import quote_literal
 
 from .occurrence import Occurrence
 
-__all__ = ["Period", "list_alarms_in", "quote_time", "round_up_s", "to_datetime"]
-
 _LATEST_S = datetime(9999, 1, 1, tzinfo=UTC).timestamp()
 _EARLIEST_S = datetime(2, 1, 1, tzinfo=UTC).timestamp()
 

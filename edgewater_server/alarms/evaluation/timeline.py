@@ -25,8 +25,6 @@ from edgewater.system.clock import Clock, read_utc
 from edgewater.text.units import format_duration
 from stream_jobs.jobs.state_store import StateEntries
 
-__all__ = ["ZERO", "Era", "Timeline"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 STEPS_MAX = 16

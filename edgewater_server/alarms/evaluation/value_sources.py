@@ -17,18 +17,6 @@ from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.transaction_log.records import Column
 from lake.views.table_listing import BUILTIN_VIEWS
 
-__all__ = [
-    "explain_changing_rows",
-    "explain_unusable_column",
-    "get_arrival_column",
-    "is_sequenced",
-    "is_stream",
-    "list_value_columns",
-    "marks_imports",
-    "select_readings",
-    "select_values",
-]
-
 _NUMBER_TYPES = ("double", "float", "long", "integer", "short", "byte", "boolean")
 """A boolean counts as 1 or 0, as it does in a reading."""
 _ORIGIN_COLUMNS = {

@@ -13,8 +13,6 @@ from edgewater.status.services import ExportBacklog
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
 
-__all__ = ["Backlog", "list_lag_warnings"]
-
 _LATE_S = 60.0
 
 

@@ -14,8 +14,6 @@ from edgewater.errors import EdgewaterError
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 
-__all__ = ["BirthListener"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _DEFAULT_TOPIC = "homeassistant/status"

@@ -18,8 +18,6 @@ from lake.planner.expiry_notes import list_inputs
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateEntries
 
-__all__ = ["ExpiryWatch"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _NOTICE_S = 7 * 86_400

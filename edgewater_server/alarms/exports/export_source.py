@@ -28,8 +28,6 @@ from lake.transaction_log.records import Column
 from lake.transaction_log.regions import AFTER_ALL, Region
 from stream_jobs.jobs.final_plans import list_aggregates
 
-__all__ = ["NO_TIME_US", "ExportSource", "open_source", "read_version"]
-
 NO_TIME_US = AFTER_ALL - 1
 """In a region, a row without a time comes last."""
 

@@ -30,8 +30,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_literal
 from lake.views.future_rows import IS_AHEAD_SQL, SEEN_AT_SQL
 
-__all__ = ["HomeAssistantPublisher"]
-
 PUBLISH_INTERVAL_S = 2.0
 _LOOKBACK = timedelta(days=1)
 _UNWATCHED_SILENCE = timedelta(minutes=10)

@@ -28,8 +28,6 @@ from lake.tables.sql_quoting import quote_identifier
 from .export_source import NO_TIME_US, open_source
 from .sent_records import SENT_ROWS, Mark
 
-__all__ = ["RecordExpiry", "delete_expired_records"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _INTERVAL_S = 86_400.0

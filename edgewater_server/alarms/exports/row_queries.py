@@ -24,8 +24,6 @@ from lake.transaction_log.regions import AFTER_ALL, EVERYTHING, Region
 from .export_source import ExportSource
 from .sent_records import ID_COLUMN, SENT_ROWS, SENT_SCHEMA, TIME_COLUMN, UNSTORED_ROWS, Mark, SentRecords
 
-__all__ = ["HASH_LENGTH", "RowQueries", "build_export_query", "format_row_hash"]
-
 HASH_LENGTH = 32
 
 _HASH = f"left(id, {HASH_LENGTH})"

@@ -18,8 +18,6 @@ from lake.query.engine import Relation
 from lake.tables.alarm_tables import ALARM_TABLES
 from lake.tables.schema import arrow_schema
 
-__all__ = ["ID_COLUMN", "SENT_ROWS", "SENT_SCHEMA", "TIME_COLUMN", "UNSTORED_ROWS", "Mark", "SentRecords"]
-
 SENT_ROWS = "edgewater_sent"
 SENT_SCHEMA = arrow_schema(ALARM_TABLES[SENT_ROWS])
 UNSTORED_ROWS = '"edgewater unstored records"'

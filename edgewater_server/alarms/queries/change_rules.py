@@ -42,8 +42,6 @@ from lake.tables.sql_quoting import quote_literal
 
 from .change_series import ChangeSeries, Finding, compute_retention_s
 
-__all__ = ["ChangeEvaluator", "replay_changes"]
-
 VALUES_MAX = 20_000_000
 _IS_NUMBER_SQL = "r.device IS NOT NULL AND r.ts IS NOT NULL AND NOT isnan(r.value)"
 _VALUE_COLUMNS = "r.device, r.name, epoch(r.ts) AS time_s, r.value, epoch(r.received_at) AS received_s, r.epoch, r.seq"

@@ -26,8 +26,6 @@ from typing import NamedTuple
 from edgewater_server.alarms.definition.config_types import Change
 from lake.views.future_rows import AHEAD_US
 
-__all__ = ["ChangeSeries", "Finding", "compute_retention_s"]
-
 _AHEAD_S = AHEAD_US / 1e6
 _CLOCK_PERIOD_S = 300.0
 _AHEAD_TRACKS_MAX = 3

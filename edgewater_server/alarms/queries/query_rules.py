@@ -41,8 +41,6 @@ from .change_rules import ChangeEvaluator
 from .query_runner import Moment, QueryRunner
 from .table_rules import FailingDevicesError, TableRule
 
-__all__ = ["TIMEOUT_S", "QueryEvaluator"]
-
 TIMEOUT_S = 10.0
 _REASON_CHARACTERS_MAX = 240
 _NAMED_DEVICES_MAX = 3

@@ -24,8 +24,6 @@ from edgewater_server.alarms.evaluation.timeline import Timeline
 from lake.commits import Commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Moment", "QueryRun", "QueryRunner"]
-
 _RUNNING_MAX = 2
 _RESULT_AGE_MAX_S = 60.0
 """No result is collected while the lake is behind. One that has waited for this long says little about the present."""

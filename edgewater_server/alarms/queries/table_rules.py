@@ -40,8 +40,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 from lake.views.future_rows import AHEAD_US, SEEN_AT_SQL
 
-__all__ = ["FailingDevicesError", "TableRule"]
-
 
 class FailingDevicesError(QueryValueError):
     """A table cannot be computed for `devices`. `occurrences` says for which of the others the rule holds."""

@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
-__all__ = ["LoggedFailures", "capture_failures"]
-
 _STATUS = re.compile(r"\berror=(\d{3})\.?$")
 _NTFY_STATUS = re.compile(r"^Failed to send ntfy .*\berror=(\d{3})\d\d\.$", re.DOTALL)
 """ntfy's own codes are the HTTP status and two more digits."""

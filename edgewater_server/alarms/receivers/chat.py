@@ -29,8 +29,6 @@ from .notification import COUNTED, SENT, Notification, Outcome
 if TYPE_CHECKING:
     from apprise import Apprise
 
-__all__ = ["count_targets", "load_services", "send"]
-
 _MARKUP = re.compile(r"[@<]|\](?=\()")
 """Characters that start mentions and links in chat services, even in plain text. A zero-width space disarms them."""
 _BYTES_MAX = 4000

@@ -29,17 +29,6 @@ from edgewater.system.zone_rules import load_zone
 from edgewater_server.alarms.definition.config_types import Receiver, ReceiverKind
 from edgewater_server.alarms.definition.schedules import WeeklySchedule
 
-__all__ = [
-    "DESTINATIONS_FILE",
-    "Destination",
-    "DestinationBook",
-    "decode_schedule",
-    "discard_destinations",
-    "encode_schedule",
-    "get_address",
-    "split_receiver",
-]
-
 _log = logging.getLogger("edgewater.alarms")
 
 DESTINATIONS_FILE = "alarm-destinations.json"

@@ -7,16 +7,6 @@ import ssl
 from edgewater.errors import EdgewaterError, StopError
 from edgewater.tls.handshake_errors import ServerRefusedError
 
-__all__ = [
-    "HTTP_ANSWER_TIMEOUT_S",
-    "TIMEOUT_S",
-    "RetryLaterError",
-    "UnconfirmedError",
-    "describe_delivery_error",
-    "is_answer_late",
-    "is_connect_failure",
-]
-
 TIMEOUT_S = 10.0
 HTTP_ANSWER_TIMEOUT_S = 30.0
 """A server that has the request gets more time, because giving up on it causes a duplicate."""

@@ -18,8 +18,6 @@ from edgewater_server.alarms.definition.config_types import Receiver
 from .notification import SENT, Notification, Outcome
 from .payloads import build_payload
 
-__all__ = ["send"]
-
 _NEW_FILE_MODE = 0o640
 """Messages have readings, and the file is usually outside the private data folder."""
 

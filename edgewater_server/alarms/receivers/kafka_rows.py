@@ -23,8 +23,6 @@ from .kafka import connect, describe_connection, describe_oversize, describe_wri
 from .notification import SENT
 from .row_batch import Chunk, RowBatch
 
-__all__ = ["send_rows"]
-
 
 def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
     """Write pending rows with the device as their key, and record their answers. Raise if Kafka fails."""

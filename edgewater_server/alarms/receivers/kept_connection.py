@@ -7,8 +7,6 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-__all__ = ["KeptConnection"]
-
 _IDLE_MAX_S = 300.0
 """After a long pause, a firewall may have dropped the connection, and Kafka may have forgotten the producer."""
 

@@ -20,8 +20,6 @@ from edgewater_server.alarms.definition.config_types import Receiver, sanitize_f
 from .notification import SENT, Notification, Outcome
 from .smtp_client import connect, format_response
 
-__all__ = ["send"]
-
 _SUBJECT_CHARACTERS_MAX = 200
 _PERMANENT_FAILURE = 500
 _connections = threading.BoundedSemaphore(3)

@@ -23,8 +23,6 @@ from .mqtt import CONTENT_REFUSALS, PACKET_TOO_LARGE, Connection, connect, descr
 from .notification import SENT
 from .row_batch import RowBatch
 
-__all__ = ["send_rows"]
-
 _IN_FLIGHT_MAX = 500
 _IN_FLIGHT_WITHOUT_VERSION_5 = 20
 """Such a broker cannot tell its limit. This is the default of Mosquitto and of paho."""

@@ -14,8 +14,6 @@ from .destinations import Destination
 if TYPE_CHECKING:  # A command that only sends a test message does not need pyarrow.
     from .row_batch import RowBatch
 
-__all__ = ["COUNTED", "SENT", "Notification", "Outcome"]
-
 
 class Outcome(NamedTuple):
     """What became of one message. `answer` is stored and shown, so it must not contain a secret."""

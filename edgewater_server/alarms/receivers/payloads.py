@@ -11,8 +11,6 @@ from edgewater_server.alarms.definition.message_fields import fill_json_template
 
 from .notification import Notification
 
-__all__ = ["build_document", "build_payload", "get_template_fields", "locate_topic"]
-
 
 def get_template_fields(message: Notification) -> dict[str, str]:
     """Return the values that a placeholder can refer to."""

@@ -10,8 +10,6 @@ from edgewater_server.stack_files.configuration import StackConfig
 from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
 from stream_jobs.log_address import find_log_address
 
-__all__ = ["find_project_log"]
-
 
 def find_project_log(project: ProjectPaths) -> KafkaConnection:
     """Return the log in `[kafka_client]`, or else the one in the data directory. Raise StopError if there is none."""

@@ -12,8 +12,6 @@ from stream_jobs.jobs.loader import load_module
 from .notification import SENT, Notification, Outcome
 from .payloads import build_document
 
-__all__ = ["send"]
-
 
 def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
     """Call the function once, with the list of all messages."""

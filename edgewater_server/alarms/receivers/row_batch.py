@@ -25,8 +25,6 @@ from lake.output.output_formats import list_json_columns
 
 from .kept_connection import KeptConnection
 
-__all__ = ["ATTEMPT_S", "Chunk", "RowBatch", "takes_batches"]
-
 ATTEMPT_S = 2.0
 _CHUNK_ROWS_MAX = 5000
 _CHUNK_BYTES_MAX = 1_000_000

@@ -19,8 +19,6 @@ from edgewater_server.alarms.definition.config_types import Receiver, sanitize_f
 from .failures import TIMEOUT_S, UnconfirmedError
 from .tls import make_tls_context
 
-__all__ = ["connect", "format_response"]
-
 CONFIRMATION_TIMEOUT_S = 120.0
 """A server may scan a mail before it confirms it. The other steps get less time, as all mails share few connections."""
 _LOGGED_IN = 235

@@ -10,8 +10,6 @@ from edgewater.tls.identity import client_context
 from edgewater.tls.server_check import create_anonymous_context
 from edgewater_server.alarms.definition.config_types import Receiver
 
-__all__ = ["make_tls_context"]
-
 
 def make_tls_context(receiver: Receiver, service: str | None = None) -> ssl.SSLContext:
     """Return a context that trusts the receiver's `ca_file` and `identity`, or else the system's authorities.

@@ -40,8 +40,6 @@ try:
 except ModuleNotFoundError:
     raise StopError(f"webhooks need urllib3; install it: {advise_install('lake')}") from None
 
-__all__ = ["send"]
-
 _CONTENT_REFUSED = (400, 413, 422)
 _TARGET_REFUSED = (403, 404, 409, 410, 414)
 """With a placeholder in the URL, these may concern one device only, so they must not hold back the other alarms."""

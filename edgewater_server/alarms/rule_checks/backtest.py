@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from lake.commits import Commits
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["backtest_rules", "can_replay", "describe_expired_input"]
-
 _ARRIVAL_GAPS_SQL = f"""SELECT device, came, next_came FROM (
     SELECT device, came, lead(came) OVER (PARTITION BY device ORDER BY came) AS next_came, max(came) OVER () AS newest
     FROM (SELECT DISTINCT device, received_at AS came FROM readings r WHERE received_at >= ? AND {IS_LIVE_SQL}))

@@ -29,8 +29,6 @@ from lake.stores.location import locate_lake
 
 from .coverage import measure_coverage
 
-__all__ = ["check_call_control", "check_call_receiver"]
-
 DEVICES_MAX = 20
 
 

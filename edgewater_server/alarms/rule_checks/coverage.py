@@ -41,8 +41,6 @@ from lake.tables.schema import BUILTIN_TABLES
 
 from .rule_names import format_rule_setting, list_rule_references
 
-__all__ = ["CoverageMeter", "Gap", "RuleCoverage", "measure_coverage"]
-
 STREAMS_MAX = 20
 
 _Source = tuple[str, str]

@@ -14,8 +14,6 @@ from edgewater_server.alarms.definition.stored_words import find_text_mapping, l
 
 from .rule_names import format_rule_setting
 
-__all__ = ["check_mapped_words"]
-
 
 def check_mapped_words(rules: AlarmConfig) -> dict[str, str]:
     """Return a warning for each rule that misses a value because of a mapping, by the rule's name."""

@@ -10,8 +10,6 @@ from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.exports.unsent_rows import build_export_query
 from lake.names.references import Kind, Reference, list_query_references
 
-__all__ = ["format_rule_setting", "list_rule_references"]
-
 
 def format_rule_setting(rule: AlarmRule) -> str:
     """Return the words by which a warning names `rule`."""

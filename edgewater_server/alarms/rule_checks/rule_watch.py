@@ -33,8 +33,6 @@ from .coverage import CoverageMeter, RuleCoverage
 from .mapped_words import check_mapped_words
 from .rule_names import list_rule_references
 
-__all__ = ["RuleWatch", "read_presence"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 RULES_IN_STATUS_MAX = 100

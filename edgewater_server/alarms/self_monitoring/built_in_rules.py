@@ -19,8 +19,6 @@ from edgewater_server.alarms.tracking.tracker import AlarmRecord, AlarmTracker
 
 from .control_alarms import ControlAlarms
 
-__all__ = ["DISCONNECTED_ALARM_DELAY", "BuiltInEvaluator"]
-
 DISCONNECTED_ALARM_DELAY = timedelta(minutes=1)
 """A broker, bridge or mapping that is down for this long raises a built-in alarm."""
 RECEIVER_ALARM_DELAY = timedelta(minutes=5)

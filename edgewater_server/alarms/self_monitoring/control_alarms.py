@@ -20,8 +20,6 @@ from edgewater_server.alarms.definition.config_types import AlarmRule, RuleKind
 from edgewater_server.alarms.evaluation.occurrence import NOT_WATCHED, Occurrence
 from edgewater_server.alarms.evaluation.timeline import Timeline
 
-__all__ = ["CONTROL_ALARM_DELAY", "ControlAlarms", "name_control_rule"]
-
 CONTROL_ALARM_DELAY = timedelta(minutes=1)
 """A control that has had a problem for this long raises its alarm."""
 _CALM_PERIOD = timedelta(minutes=10)

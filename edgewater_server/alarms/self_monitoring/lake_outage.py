@@ -48,8 +48,6 @@ from edgewater_server.alarms.receivers.notification import Notification
 from .control_alarms import CONTROL_ALARM_DELAY
 from .outage_file import OutageFile
 
-__all__ = ["LakeOutageNotifier"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 STANDBY_RECOVERY_S = 120.0

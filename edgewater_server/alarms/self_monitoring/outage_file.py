@@ -15,8 +15,6 @@ from typing import BinaryIO
 from edgewater.system.files.durable_files import sync_entry
 from edgewater.system.files.file_locks import try_lock, unlock
 
-__all__ = ["OutageFile"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _RESERVED_BYTES = 128 * 1024

@@ -41,8 +41,6 @@ from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 from stream_jobs.presence.tracked_device import is_decommissioned
 
-__all__ = ["ProblemEvaluator"]
-
 TOGETHER_S = 60.0
 """Problems begin together if they are at most this, plus a silent device's usual interval, apart."""
 _STORED_AFTER_S = 10.0

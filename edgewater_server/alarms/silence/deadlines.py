@@ -12,8 +12,6 @@ from typing import NamedTuple
 
 from stream_jobs.presence.tracked_device import compute_reconnect_s
 
-__all__ = ["Outage", "compute_deadline_s"]
-
 _UNSAVED_S = 600.0
 """After a power cut, a device may have been seen this much later than the saved list of devices says."""
 

@@ -25,18 +25,6 @@ from edgewater_server.status.report_types import (
 )
 from stream_jobs.jobs.job import DEFAULT_JOB
 
-__all__ = [
-    "IngestStatus",
-    "StatusSource",
-    "allow_for_workers",
-    "find_services_lacking_a_link",
-    "identify_ingest_processes",
-    "list_disconnected_services",
-    "list_mapping_outages",
-    "measure_audible_s",
-    "read_ingest_status",
-]
-
 _RESTART_S = 45.0
 """How long a cluster's service may take to return after a clean stop. It is below the built-in alarm's delay."""
 

@@ -22,8 +22,6 @@ from lake.devices.expectation import may_be_silent
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 from stream_jobs.presence.tracked_device import is_decommissioned
 
-__all__ = ["KnownDevices"]
-
 _STORED_PRECISION_S = 3600.0
 
 

@@ -32,8 +32,6 @@ from lake.query.engine import Relation
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
-__all__ = ["ARRIVALS_KEPT", "LastValue", "LastValues", "Source", "list_tables", "select_arrivals"]
-
 _HISTORY_PERIOD = timedelta(days=30)
 _HISTORY_ROWS_MAX = 50_000_000
 _ARRIVAL_LAG_MAX = timedelta(hours=1)

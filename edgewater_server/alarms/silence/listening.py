@@ -24,8 +24,6 @@ from .deadlines import Outage
 from .ingest_status import IngestStatus, identify_ingest_processes, list_disconnected_services, measure_audible_s
 from .outage_history import OutageHistory
 
-__all__ = ["Listening", "SteadyTime"]
-
 _SERVER = "server"
 _JOIN_S = 60.0
 """A device that wakes only briefly then has one outage. So has a mapping, although its reported end varies a little."""

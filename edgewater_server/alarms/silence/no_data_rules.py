@@ -55,8 +55,6 @@ from .known_devices import KnownDevices
 from .listening import Listening, SteadyTime
 from .silent_buses import Child, SilentBuses
 
-__all__ = ["NoDataEvaluator", "Sightings", "begin_silence", "get_silence_start"]
-
 _PRECISION_S = 0.001
 _NEVER_SEEN_TIMEOUT_S = 3600.0
 """The usual timeout of a device that has never been seen."""

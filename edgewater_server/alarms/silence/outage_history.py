@@ -16,8 +16,6 @@ from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
 from .deadlines import Outage
 
-__all__ = ["OUTAGES_MAX", "OutageHistory"]
-
 OUTAGES_MAX = 32
 
 

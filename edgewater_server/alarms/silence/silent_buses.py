@@ -17,8 +17,6 @@ from edgewater.protocol.names import get_gateway, label_device
 from edgewater_server.alarms.definition.config_types import AlarmRule
 from edgewater_server.alarms.evaluation.occurrence import NOT_WATCHED, OUTSIDE_HOURS, AlarmKey, Occurrence
 
-__all__ = ["CHILDREN_MIN", "TOGETHER_S_MAX", "Child", "SilentBuses", "is_bus_alarm", "is_group_alarm"]
-
 CHILDREN_MIN = 5
 TOGETHER_S_MAX = 60.0
 _PRECISION_S = 0.01

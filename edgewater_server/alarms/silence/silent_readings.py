@@ -59,8 +59,6 @@ from .listening import SteadyTime
 from .no_data_rules import Sightings, begin_silence, get_silence_start
 from .silent_buses import Child, SilentBuses, is_bus_alarm
 
-__all__ = ["SilentReadingEvaluator", "replay_silent_reading"]
-
 _USUAL_MIN_S = SILENT_MIN_US / 1e6
 _IRREGULAR_S = IRREGULAR_US / 1e6
 _READ_INTERVAL_S = 5.0

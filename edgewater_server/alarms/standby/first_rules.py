@@ -17,8 +17,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name
 from stream_jobs.cluster.lake_digests import StoredDigests
 from stream_jobs.cluster.rule_difference import NO_DIFFERENCE, RULES, compare_rules
 
-__all__ = ["FirstHostRules"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 

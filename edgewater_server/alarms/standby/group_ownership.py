@@ -38,8 +38,6 @@ from .links import AlarmLinks
 from .ownership import Role
 from .preference import FirstHostPreference, is_first_of_cluster
 
-__all__ = ["GroupOwnership"]
-
 SESSION_TIMEOUT_S = 6.0
 """The shortest that Kafka allows by default."""
 JOIN_TIMEOUT_S = 15.0

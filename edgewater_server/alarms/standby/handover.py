@@ -15,8 +15,6 @@ from edgewater.system.clock import Clock, read_utc
 from edgewater_server.alarms.saved_state import SavedState
 from lake.commits import Commits
 
-__all__ = ["Handover"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 WAIT_MAX_S = 15.0

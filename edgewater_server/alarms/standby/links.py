@@ -20,8 +20,6 @@ from stream_jobs.failover import BROKEN_AFTER_S
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LAKE_LINK, LakeProbe
 
-__all__ = ["HUNG_AFTER_S", "LOOP_LINK", "AlarmLinks"]
-
 LOOP_LINK = "the alarm loop"
 HUNG_AFTER_S = 25.0
 _SLOW_MEMORY_S = 3600.0

@@ -16,8 +16,6 @@ from typing import Protocol
 
 from edgewater.system.files.file_locks import try_lock, unlock
 
-__all__ = ["ChainedOwnership", "FileOwnership", "Ownership", "Role"]
-
 _LOCK_FILE = "alarms.lock"
 
 

@@ -19,8 +19,6 @@ from edgewater.system.attempt_counter import AttemptCounter
 from edgewater.text.units import format_duration
 from stream_jobs.cluster.hosts import CLUSTER_FOLDER, FIRST_HOST, get_host_name, is_in_cluster
 
-__all__ = ["FirstHostPreference", "is_first_of_cluster"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 FIRST_WAIT_S = 60.0

@@ -18,8 +18,6 @@ from lake.devices.registry import ALL_DEVICES
 from lake.views.inheritance import get_own_values, inherit_values
 from stream_jobs.jobs.state_store import TOMBSTONE, StateEntries
 
-__all__ = ["Edit", "EditDetector"]
-
 _Registry = dict[str, dict[str, str]]
 
 

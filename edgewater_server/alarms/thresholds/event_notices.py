@@ -15,8 +15,6 @@ from edgewater_server.alarms.definition.config_types import AlarmRule
 from .series import EVENT_BURST, SeriesState
 from .values import SeriesKey
 
-__all__ = ["RATE_LIMIT", "LimitedEvents", "may_watch_events", "suggest_lasts"]
-
 RATE_LIMIT = f"{EVENT_BURST} alarms at once and then one a minute for each device"
 
 

@@ -16,8 +16,6 @@ from stream_jobs.jobs.state_store import StateEntries
 
 from .values import SeriesKey
 
-__all__ = ["PausedRules"]
-
 
 class PausedRules:
     """The rules that are paused, and those that have yet to catch up. All times are ordered times."""

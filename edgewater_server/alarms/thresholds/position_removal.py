@@ -15,8 +15,6 @@ from lake.staging.row_deletion import plan_deletion
 from lake.tables.schema import ALARMS_JOB, JOB_MEMORY
 from lake.tables.staging import Removal
 
-__all__ = ["plan_position_removal"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 

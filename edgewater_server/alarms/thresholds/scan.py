@@ -24,8 +24,6 @@ from lake.tables.sql_quoting import quote_literal
 
 from .values import EVENT_TIME_SQL, SeriesKey, ValueReader
 
-__all__ = ["FIRST_RUN_LOOKBACK", "PARTITION_LAG_MAX", "NewValues", "TableScan"]
-
 PARTITION_LAG_MAX = timedelta(days=1)
 """How much later one partition of the message log may reach the lake than another."""
 FIRST_RUN_LOOKBACK = timedelta(hours=1)

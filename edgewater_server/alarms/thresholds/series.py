@@ -29,8 +29,6 @@ from edgewater_server.alarms.definition.id_values import IdNumber, is_among
 from edgewater_server.alarms.evaluation.occurrence import OUTSIDE_HOURS, UNAVAILABLE, Occurrence
 from edgewater_server.alarms.evaluation.timeline import ZERO, Era
 
-__all__ = ["EVENT_BURST", "RATE_LIMITED", "Moment", "SeriesRules", "SeriesState", "ThresholdRun"]
-
 EVENT_BURST = 20
 """The events of a series may raise this many alarms of a rule at once, and then one for each _EVENT_INTERVAL."""
 _EVENT_INTERVAL = timedelta(minutes=1)

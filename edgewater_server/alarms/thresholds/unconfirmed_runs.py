@@ -21,8 +21,6 @@ from lake.devices.reading_settings import list_registry_names
 from .series import Moment, SeriesState
 from .values import SeriesKey
 
-__all__ = ["UnconfirmedRuns"]
-
 _GRACE = timedelta(seconds=5)
 """The next reading of a fast sensor may be on its way to the lake for this long."""
 _AGE_MAX = timedelta(days=30)

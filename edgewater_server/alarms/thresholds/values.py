@@ -31,18 +31,6 @@ from lake.tables.sql_quoting import quote_literal
 from lake.transaction_log.records import Column
 from lake.views.inheritance import build_gateway_sql
 
-__all__ = [
-    "EVENT_TIME_SQL",
-    "IS_LIVE_SQL",
-    "Arrival",
-    "SeriesKey",
-    "SeriesSummary",
-    "ValueReader",
-    "ValueSource",
-    "read_latest_arrivals",
-    "read_latest_times",
-]
-
 _CLOCK_AHEAD_MAX = timedelta(minutes=1)
 EVENT_TIME_SQL = """CASE WHEN r.unset_clock IS NULL AND r.ts BETWEEN '1970-01-02' AND r.received_at + INTERVAL 1 MINUTE
     THEN r.ts ELSE r.received_at END"""

@@ -20,8 +20,6 @@ from lake.devices.reading_settings import list_setting_keys
 from lake.devices.registry import ALL_DEVICES, RegistryEntry, get_registry_version, read_registry
 from stream_jobs.worker.writing.threshold_watch import ReadingThresholds, name_column, write_thresholds
 
-__all__ = ["StandbyThresholds", "list_thresholds", "share_thresholds"]
-
 _log = logging.getLogger("edgewater.alarms")
 
 _STANDBY_INTERVAL_S = 2.0

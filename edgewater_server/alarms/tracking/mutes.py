@@ -13,8 +13,6 @@ from typing import Any
 
 from edgewater_server.alarms.evaluation.occurrence import AlarmKey
 
-__all__ = ["Mutes"]
-
 _Row = Mapping[str, Any]
 
 

@@ -9,8 +9,6 @@ from edgewater.protocol.names import label_device
 from edgewater_server.alarms.definition.config_types import RuleKind
 from edgewater_server.alarms.silence.silent_buses import is_bus_alarm
 
-__all__ = ["SOMEBODY", "redact_alarm"]
-
 SOMEBODY = "an operator"
 _STATE_COLUMNS = ("alarm", "state", "rule", "kind", "severity", "device")
 _TIME_COLUMNS = ("changed_at", "since", "until", "confirmed", "closed", "muted_until")

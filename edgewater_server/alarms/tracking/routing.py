@@ -24,8 +24,6 @@ from lake.devices.expectation import may_be_silent
 from lake.devices.selector import Selector
 from lake.devices.selector_hints import explain_empty_selection
 
-__all__ = ["AlarmRouter", "Recipients", "check_reach", "describe_devices", "list_selectors"]
-
 _NAMED_MAX = 3
 
 

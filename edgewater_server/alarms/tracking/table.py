@@ -23,25 +23,6 @@ from lake.user_transactions.commit import publish_all
 
 from .mutes import Mutes
 
-__all__ = [
-    "ALARMS",
-    "CALLS",
-    "MESSAGES",
-    "MOVED",
-    "SCHEMA",
-    "OpenAlarms",
-    "acknowledge_alarm",
-    "close_alarm",
-    "get_change_time",
-    "get_state_name",
-    "list_alarms",
-    "list_open_alarms_by_device",
-    "mute_alarm",
-    "read_mutes",
-    "remove_start_time",
-    "set_note",
-]
-
 ALARMS = "edgewater_alarms"
 MESSAGES = "edgewater_messages"
 CALLS = "edgewater_calls"

@@ -47,8 +47,6 @@ from .mutes import Mutes
 from .routing import AlarmRouter
 from .table import ALARMS, SCHEMA, get_change_time
 
-__all__ = ["AlarmRecord", "AlarmState", "AlarmTracker"]
-
 HISTORY_PERIOD = timedelta(days=30)
 _KEYS_MAX = 10_000
 _EDIT_REASONS = (NOT_EXPECTED, NOT_WATCHED, RETIRED_DEVICE, RULE_CHANGED)

@@ -13,15 +13,6 @@ from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 from .proxy import PublicUrl
 
-__all__ = [
-    "format_closed_line",
-    "format_password_command",
-    "format_postgres_line",
-    "format_public_url",
-    "format_remote_access_hint",
-    "list_reachable_addresses",
-]
-
 
 def list_reachable_addresses(host: str) -> list[str]:
     """Return the addresses at which other machines can reach a server that listens on `host`, the most likely first."""

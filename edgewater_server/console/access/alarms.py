@@ -18,8 +18,6 @@ from edgewater_server.alarms.tracking.table import ALARMS, LISTED_MAX, read_mute
 from lake.devices.registry import read_registry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["list_open_alarms", "list_visible_alarms", "restrict_alarms"]
-
 
 def list_visible_alarms(
     snapshot: InternalSnapshot, since: datetime, device: str | None, visible: frozenset[str]

@@ -18,8 +18,6 @@ from typing import Any
 from edgewater.text.escaping import escape_text
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 
-__all__ = ["AuditLog"]
-
 WINDOW_S = 3600.0
 REFUSALS_MAX = 100
 _BODY_BYTES_MAX = 1_000_000

@@ -47,8 +47,6 @@ from .proxy import ProxyConfig, looks_forwarded
 from .routes import Audience, get_audience
 from .sessions import LIFETIME_S, ConsoleSession, SessionStore
 
-__all__ = ["Authenticator", "get_required_role"]
-
 FAILURES_MAX = 10
 WAITING_MAX = 8
 FAILURE_DELAY_S = 0.5

@@ -33,8 +33,6 @@ from .visible_devices import list_stored_devices
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["SharedHistoryError", "check_limit_change", "check_registry_change", "describe_replacement"]
-
 _NAMES_SHOWN = 5
 _UNKNOWN = "it is unknown which limited viewers this affects: {}"
 

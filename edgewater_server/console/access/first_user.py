@@ -19,8 +19,6 @@ from edgewater_server.console_users import FILE, FIRST_PASSWORD_FILE, FIRST_USER
 
 from .addresses import format_password_command
 
-__all__ = ["create_first_user"]
-
 _PASSWORD_BYTES = 12
 
 

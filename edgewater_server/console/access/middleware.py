@@ -24,8 +24,6 @@ from lake.query.timestamps import MissingZoneError
 
 from .visible_devices import VisibleDevices
 
-__all__ = ["LimitedViewerMiddleware", "conceal_error", "may_reveal"]
-
 RUNNING_MAX = 4
 PENDING_MAX = 64
 STREAMS_MAX = 8

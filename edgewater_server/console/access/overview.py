@@ -10,8 +10,6 @@ from edgewater_server.console.monitoring.delays import NOT_RUNNING, Delay
 from edgewater_server.console.monitoring.overview import ALARMS_SHOWN, EmptyOverview, Overview, OverviewProblem
 from edgewater_server.device_list import ListedDevice
 
-__all__ = ["build_limited_overview"]
-
 PROBLEMS_SHOWN = 20
 _ALARM_FIELDS = ("alarm", "rule", "severity", "device", "text")
 

@@ -18,8 +18,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.system.network.trusted_proxies import Address, Network, parse_peer_address, parse_trusted_proxies
 from edgewater_server.console_settings import ConsoleSettings
 
-__all__ = ["ProxyConfig", "PublicUrl", "looks_forwarded", "parse_proxy_config"]
-
 Scope = Mapping[str, Any]
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}

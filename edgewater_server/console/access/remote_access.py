@@ -25,8 +25,6 @@ from edgewater_server.ca.stack_ca import open_stack_ca
 from .addresses import list_reachable_addresses
 from .security_middleware import LOOPBACK_NAMES
 
-__all__ = ["RemoteAccess"]
-
 REFRESH_INTERVAL_S = 10.0
 _RENEW_AT_FRACTION = 0.8
 """`edgewater ca serve` renews at two thirds of a certificate's lifetime. This is the fallback if it is not running."""

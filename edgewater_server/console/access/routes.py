@@ -10,8 +10,6 @@ from enum import IntEnum
 
 from edgewater_server.console.pages import ASSETS_PREFIX, PAGES
 
-__all__ = ["LIMITED_PAGES", "ROUTES", "Audience", "get_audience"]
-
 
 class Audience(IntEnum):
     """The least that a client must be. Each one may also use the routes of those before it."""

@@ -14,8 +14,6 @@ from edgewater_server.console.asgi_types import App, Message, Receive, Send
 
 from .auth import Authenticator
 
-__all__ = ["HEADERS", "LOOPBACK_NAMES", "SecurityMiddleware", "allow_images_from", "check_request_origin"]
-
 HEADERS = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",

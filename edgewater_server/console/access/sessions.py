@@ -27,8 +27,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import sync_folder
 from edgewater_server.console_users import ConsoleUser
 
-__all__ = ["FOLDER", "LIFETIME_S", "ConsoleSession", "SessionStore"]
-
 FOLDER = "console-sessions"
 """It has a file for each port, because several consoles may serve one stack, each with cookies of its own."""
 SESSIONS_PER_USER_MAX = 20

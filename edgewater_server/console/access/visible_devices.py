@@ -14,8 +14,6 @@ from lake.devices.selector import Selector
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["VisibleDevices", "list_stored_devices"]
-
 
 class _Matcher(NamedTuple):
     """Selects among the devices of one `version` of the fleet."""

@@ -16,8 +16,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from .document import CONTROLS_MAX, ControlsPanel
 from .fleet import Fleet
 
-__all__ = ["read_controls_panel"]
-
 
 def read_controls_panel(
     snapshot: InternalSnapshot, fleet: Fleet, selector: Selector, panel: ControlsPanel

@@ -24,8 +24,6 @@ from lake.views.period_cache import NeededRows, query_if_period_changed
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, compare_with_limits, measure_excess
 
-__all__ = ["LIMITS", "CurrentValues", "describe_closest_alarm", "is_alarm_about", "query_open_alarms"]
-
 LIMITS = QueryLimits(20.0, MEMORY_BYTES)
 _EXPIRED_ROW = LatestRow(value=None, ts=None, received_at=None, unset_clock=None, epoch=None, seq=None, row=None)
 

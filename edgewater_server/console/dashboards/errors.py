@@ -5,8 +5,6 @@ from __future__ import annotations
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.console.access.middleware import conceal_error, may_reveal
 
-__all__ = ["StaleRevisionError", "UnknownDashboardError", "describe_panel_error"]
-
 
 class UnknownDashboardError(RejectError):
     """No dashboard has the requested id."""

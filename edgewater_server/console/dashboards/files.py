@@ -22,16 +22,6 @@ from edgewater.errors import RejectError, quote_value
 
 from .document import VERSION, Dashboard, decode_dashboard
 
-__all__ = [
-    "DashboardFile",
-    "compute_checksum",
-    "decode_file_text",
-    "format_file",
-    "has_checksum",
-    "make_file_stem",
-    "read_dashboard_file",
-]
-
 FILE_BYTES_MAX = 1_000_000
 _FILE_KEYS = ("id", "checksum")
 _IDENTIFIER = re.compile(r"[\w-]{1,64}", re.ASCII)

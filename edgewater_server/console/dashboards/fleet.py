@@ -29,8 +29,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .selection import Selection
 
-__all__ = ["Fleet", "FleetReader"]
-
 LABELS_LISTED_MAX = 200
 
 

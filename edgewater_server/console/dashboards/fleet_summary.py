@@ -17,8 +17,6 @@ from .current_values import LIMITS, CurrentValues
 from .fleet import Fleet
 from .urgency import Candidate, Urgency, choose_most_urgent, count_urgent
 
-__all__ = ["summarize_fleet"]
-
 READINGS_SHOWN = 6
 DEVICES_SHOWN = 4
 NAMES_MAX = 100

@@ -18,8 +18,6 @@ from .document import ChartPanel, MapPanel, Panel, StatePanel, TotalPanel, runs_
 from .errors import describe_panel_error
 from .pacing import CURRENT_LANE, PAUSE_MIN_S, choose_chart_pause
 
-__all__ = ["answer_in_groups", "find_chart_of"]
-
 WAIT_S = 0.5
 TRACK_POINTS_PER_S = 500
 """A map is refreshed at no higher rate, which is about 20 kB a second."""

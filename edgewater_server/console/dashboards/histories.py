@@ -19,8 +19,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import STORED_HOURS
 from lake.views.period_cache import NeededRows, find_answer, keep_answer, query_if_period_changed
 
-__all__ = ["NUMBER_TABLES", "STATE_TABLES", "Histories"]
-
 NUMBER_TABLES = (READINGS, MINUTES, STORED_HOURS)
 STATE_TABLES = (READINGS, MINUTES, READINGS_TEXT)
 

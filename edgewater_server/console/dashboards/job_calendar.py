@@ -13,8 +13,6 @@ from lake.tables.sql_quoting import quote_literal
 
 from .time_meaning import TimeKind, TimeMeaning
 
-__all__ = ["JobCalendar"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobCalendar:

@@ -36,8 +36,6 @@ from .document import NAME_CHARACTERS_MAX
 from .job_calendar import JobCalendar
 from .time_meaning import find_time_meaning
 
-__all__ = ["Bucket", "CellKind", "FileColumn", "JobTable", "list_job_columns", "list_job_names", "open_job_table"]
-
 BUCKETS_MAX = 100_000
 NAMES_MAX = 1000
 LIST_TIMEOUT_S = 20.0

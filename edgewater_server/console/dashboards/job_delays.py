@@ -9,8 +9,6 @@ from edgewater_server.console.monitoring.delays import Delay, affects_job
 from lake.snapshots.catalog import CatalogEntry
 from lake.tables.schema import BUILTIN_TABLES
 
-__all__ = ["select_delays"]
-
 _CONCEALED_TEXT = "The calculation is behind, so new results may be missing"
 
 

@@ -25,8 +25,6 @@ from .table_labels import TableLabels
 from .table_order import check_order
 from .table_query import TableQuery
 
-__all__ = ["JobDownload", "JobQuery"]
-
 _JobPanel = ChartPanel | ValuePanel
 
 

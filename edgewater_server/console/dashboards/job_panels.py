@@ -27,8 +27,6 @@ from .job_columns import Bucket, JobTable, open_job_table
 from .urgency import Candidate, Urgency, choose_most_urgent, compare_with_limits, count_urgent, measure_excess
 from .view import View
 
-__all__ = ["JobPanelReader", "TimeGrid", "explain_expired_rows", "list_queried_devices", "shows_text"]
-
 _Column = tuple[str, str]
 """A device and the name of a column."""
 _Series = tuple[dict[str, Any], list[Bucket]]

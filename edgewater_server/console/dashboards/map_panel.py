@@ -28,8 +28,6 @@ from .histories import Histories
 from .positions import Position, PositionReader, parse_position
 from .tracks import Track, build_track
 
-__all__ = ["read_map_panel"]
-
 MARKERS_MAX = 1000
 MARKER_ALARMS_MAX = 3
 TRACK_POINTS_MAX = 2000

@@ -28,8 +28,6 @@ from edgewater_server.console.busy_error import BusyError
 
 from .document import PANELS_MAX
 
-__all__ = ["CURRENT_LANE", "RefreshPacer", "choose_chart_pause"]
-
 RUNNING_MAX = 3
 RUNNING_PER_DASHBOARD_MAX = 2
 PENDING_MAX = 64

@@ -39,8 +39,6 @@ from .panels import POINTS_MAX, query_dashboard
 from .sql_parameters import choose_parameters
 from .view import parse_view
 
-__all__ = ["PanelDownload", "choose_panels"]
-
 LINES_MAX = 200
 VALUES_MAX = 5000
 _TITLE_CHARACTERS_MAX = 150

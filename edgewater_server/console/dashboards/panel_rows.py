@@ -9,8 +9,6 @@ import pyarrow as pa
 
 from .table_labels import describe_excess
 
-__all__ = ["build_table", "iterate_line_rows", "iterate_panel_rows", "iterate_state_rows"]
-
 Row = dict[str, Any]
 """Cells by the names of their columns, with times in Unix seconds."""
 

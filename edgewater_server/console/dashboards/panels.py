@@ -82,8 +82,6 @@ from .timelines import LOOKBACK_S, STEP_MIN_S, query_timelines
 from .urgency import Candidate, choose_most_urgent, count_urgent
 from .view import View
 
-__all__ = ["POINTS_MAX", "query_dashboard"]
-
 POINTS_MAX = 400
 TIMELINE_POINTS_MAX = 10_000
 """For all timelines of a panel together, which is about 1 MB of JSON."""

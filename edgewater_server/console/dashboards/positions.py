@@ -24,8 +24,6 @@ from lake.query.raw_rows import raw_rows_source
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.views.latest_rows import read_latest_rows
 
-__all__ = ["Position", "PositionReader", "ReadingCount", "parse_position"]
-
 PAIR_US = 500_000
 """Two topics of one fix arrive some milliseconds apart, while most receivers have a second between two fixes."""
 LOOKBACK_S = 30 * 86_400

@@ -58,8 +58,6 @@ if TYPE_CHECKING:
     from .fleet import Fleet, FleetReader
     from .store import DashboardCache, StoredDashboard
 
-__all__ = ["DashboardHandler", "DashboardRequest", "DashboardResponse", "list_dashboard_routes"]
-
 BODY_BYTES_MAX = 1_000_000
 THREADS_MAX = 4
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from edgewater.errors import RejectError
 from lake.devices.selector import ALL, Selector, parse_selector
 
-__all__ = ["SELECTOR_CHARACTERS_MAX", "Selection"]
-
 SELECTOR_CHARACTERS_MAX = 2000
 
 

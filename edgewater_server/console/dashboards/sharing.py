@@ -17,8 +17,6 @@ from .document import ChartPanel, ControlsPanel, Dashboard, Panel, SqlPanel, Tab
 if TYPE_CHECKING:
     from .fleet import Fleet
 
-__all__ = ["hide_selectors", "is_shared", "reduce_dashboard"]
-
 
 def is_shared(document: str) -> bool:
     """Return True if a stored document is shared. One that this release cannot read is not."""

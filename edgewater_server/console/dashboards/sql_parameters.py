@@ -9,8 +9,6 @@ from edgewater.errors import RejectError
 from lake.query.fixed_interval import FixedInterval
 from lake.query.syntax.syntax_tree import list_parameters
 
-__all__ = ["choose_parameters"]
-
 
 def choose_parameters(
     sql: str, span: tuple[int, int], step_s: int, timezone: str, list_devices: Callable[[], list[str]]

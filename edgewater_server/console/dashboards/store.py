@@ -27,20 +27,6 @@ from lake.user_transactions.transaction import Transaction, transact
 from .document import Dashboard, decode_dashboard
 from .errors import StaleRevisionError, UnknownDashboardError
 
-__all__ = [
-    "DASHBOARDS",
-    "DASHBOARDS_MAX",
-    "SCHEMA",
-    "DashboardCache",
-    "StoredDashboard",
-    "build_row",
-    "create_dashboard",
-    "delete_dashboard",
-    "get_dashboard",
-    "replace_dashboard",
-    "store_dashboards",
-]
-
 DASHBOARDS = "edgewater_dashboards"
 DASHBOARDS_MAX = 200
 TIMEOUT_S = 30.0

@@ -12,8 +12,6 @@ from .fleet import Fleet
 from .table_query import Limits, TableQuery, to_number
 from .urgency import compare_with_limits
 
-__all__ = ["TableLabels", "describe_excess"]
-
 
 class TableLabels:
     """The labels, units and limits for the file of `query`. Devices without rows have no say in its headers."""

@@ -20,8 +20,6 @@ from edgewater.errors import RejectError, quote_value
 
 from .document import Dashboard, Panel, TablePanel
 
-__all__ = ["RowOrder", "SortedTablePanel", "apply_orders", "check_order", "name_tables"]
-
 _NAME_CHARACTERS_MAX = 60
 _BEYOND_FIRST = "beyond:"
 

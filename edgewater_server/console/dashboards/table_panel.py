@@ -26,8 +26,6 @@ from .table_query import Limits, TableQuery, to_number
 from .urgency import compare_with_limits
 from .view import View
 
-__all__ = ["read_table_panel"]
-
 ROWS_MAX = 200
 
 

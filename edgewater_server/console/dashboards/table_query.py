@@ -22,8 +22,6 @@ from .job_panels import list_queried_devices
 from .table_order import RowOrder, SortedTablePanel
 from .view import View
 
-__all__ = ["Limits", "TableQuery", "to_number"]
-
 Limits = tuple[float | None, float | None]
 """The low and the high limit."""
 _NO_LIMITS: Limits = (None, None)

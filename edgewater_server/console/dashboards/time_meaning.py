@@ -22,8 +22,6 @@ from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_expr
 from lake.snapshots.catalog import CatalogEntry
 from lake.tables.schema import BUILTIN_TABLES
 
-__all__ = ["TimeKind", "TimeMeaning", "find_time_meaning"]
-
 SOURCES_MAX = 60
 _TRUNCATION_WIDTHS = {
     **{unit: f"1 {unit}" for unit in ("second", "minute", "hour", "day", "week", "month", "year")},

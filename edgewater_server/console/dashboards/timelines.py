@@ -17,8 +17,6 @@ from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.raw_rows import raw_rows_source
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["LOOKBACK_S", "STEP_MIN_S", "query_timelines"]
-
 STEP_MIN_S = 60
 LOOKBACK_S = 86_400
 TEXT_CHARACTERS_MAX = 200

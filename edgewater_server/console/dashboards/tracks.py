@@ -17,8 +17,6 @@ from itertools import pairwise
 import pyarrow as pa
 import pyarrow.compute as pc
 
-__all__ = ["Track", "build_track"]
-
 GAP_MIN_S = 600
 GAP_INTERVALS = 3
 JUMP_KM = 50

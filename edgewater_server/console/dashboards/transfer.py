@@ -27,8 +27,6 @@ from .document import decode_dashboard, list_readings
 from .files import DashboardFile, compute_checksum, format_file, has_checksum, make_file_stem, read_dashboard_file
 from .store import DASHBOARDS, DashboardCache, StoredDashboard, build_row, store_dashboards
 
-__all__ = ["Export", "ImportedFile", "Outcome", "describe_patterns", "export_dashboards", "import_dashboards"]
-
 
 class Outcome(Enum):
     CREATED = "created"

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-__all__ = ["Candidate", "Urgency", "choose_most_urgent", "compare_with_limits", "count_urgent", "measure_excess"]
-
 
 class Urgency(IntEnum):
     """Why a reading should be shown. The lowest comes first."""

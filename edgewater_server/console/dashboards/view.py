@@ -13,8 +13,6 @@ from edgewater_server.console.query_params import get_number_param
 from .document import LINES_MAX, CalendarRange, Dashboard
 from .selection import Selection
 
-__all__ = ["View", "parse_view"]
-
 ROWS_DEFAULT = 12
 ROWS_MAX = 200
 HOURLY_LENGTH_MAX_S = 200 * 86_400

@@ -32,18 +32,6 @@ from lake.views.latest_view import WINNER_FIRST, build_candidates
 
 from .local_days import LocalDays
 
-__all__ = [
-    "POINTS_MAX",
-    "READINGS_MAX",
-    "choose_step",
-    "explain_expired_range",
-    "finite_or_none",
-    "query_last_values",
-    "query_lines",
-    "query_series",
-    "round_range",
-]
-
 POINTS_MAX = 800
 READINGS_MAX = 30
 TIMEOUT_S = 20.0

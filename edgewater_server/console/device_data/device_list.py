@@ -26,8 +26,6 @@ from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import DeviceStats, ProblemEntry
 from lake.devices.selector import Selector, parse_selector
 
-__all__ = ["DeviceListCache", "DeviceSearchResult"]
-
 CACHE_TTL_S = 5.0
 CACHE_TTL_MAX_S = 30.0
 REBUILD_WAIT_S = 0.5

@@ -18,8 +18,6 @@ from lake.views.file_summaries import list_complete_summaries, read_time_ranges
 from lake.views.future_rows import AHEAD_US, IS_AHEAD_SQL, SEEN_AT_SQL
 from lake.views.latest_view import LATEST, build_latest_relations
 
-__all__ = ["LatestReading", "query_latest_readings", "query_latest_values"]
-
 ROWS_READ_MAX = 2_000_000
 TEXT_CHARACTERS_MAX = 40
 _LISTED_NAMES_MAX = 100

@@ -14,8 +14,6 @@ import pyarrow.compute as pc
 
 from edgewater.system.zone_rules import load_zone
 
-__all__ = ["LocalDays"]
-
 _PROBE_INTERVAL_S = 86_400
 _LAST_CHANGE_S = 4_102_444_800
 """The year 2100. Later times keep its offset, so that a range of millennia needs no CASE with thousands of branches."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from edgewater.protocol.streams import READINGS_TEXT
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["list_devices_with_readings"]
-
 
 def list_devices_with_readings(snapshot: InternalSnapshot) -> set[str]:
     """Return the devices that have raw readings or aggregates."""

@@ -29,8 +29,6 @@ from .device_history import (
 )
 from .local_days import LocalDays
 
-__all__ = ["POSITION_COLUMNS", "describe_column", "list_streams", "query_stream_columns"]
-
 POSITION_COLUMNS = ("epoch", "seq", "row")
 _DAY_S = 86_400
 

@@ -21,8 +21,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .chart_lines import ChartGrid, query_device_lines
 
-__all__ = ["query_chart_table", "write_table"]
-
 
 def _group_by_device(lines: Sequence[Reading], fleet: Fleet) -> dict[str, list[str]]:
     if not lines:

@@ -28,8 +28,6 @@ from lake.devices.selector import Selector
 from lake.devices.state_colours import get_state_colours
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["ChartGrid", "describe_selection", "parse_grid", "parse_lines", "query_device_lines"]
-
 CHOSEN_POINTS_MAX = 10_000
 """This is enough for the hours of a year."""
 NAMES_LISTED_MAX = 200

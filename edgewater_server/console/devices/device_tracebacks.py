@@ -16,8 +16,6 @@ from edgewater_server.controller.log_relay import fetch_device_log
 from edgewater_server.gateway.client import find_gateway_url
 from edgewater_server.gateway.tracebacks import DeviceTraceback, parse_tracebacks
 
-__all__ = ["fetch_tracebacks"]
-
 
 def fetch_tracebacks(directory: Path, device: str) -> dict[str, Any]:
     """Return the `tracebacks`, newest first, or else the `problem`. An offline device is no error of the console."""

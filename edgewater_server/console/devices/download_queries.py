@@ -22,8 +22,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.schema import HOURS, STORED_HOURS
 from lake.tables.sql_quoting import quote_identifier, quote_literal
 
-__all__ = ["DownloadQuery", "DownloadRange", "build_readings_query", "build_stream_query"]
-
 MINUTE_ROWS_MAX = 250_000
 """More minutes than this are given as hours, which leaves room for the raw rows in a workbook."""
 _HOUR_S = 3600

@@ -48,8 +48,6 @@ from .chart_download import query_chart_table, write_table
 from .chart_lines import parse_grid, parse_lines
 from .download_queries import DownloadRange, build_readings_query, build_stream_query
 
-__all__ = ["ReadingDownloads"]
-
 _ADVICE = "choose a shorter period or fewer devices"
 _DEFAULTS = Dashboard(version=1, name="download")
 _MEDIA_TYPES = {"csv": CSV_MEDIA_TYPE, "xlsx": MEDIA_TYPE}

@@ -9,8 +9,6 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater.system.processes.priority import child_priority
 
-__all__ = ["start_process"]
-
 
 def start_process(command: Sequence[str], folder: Path | None = None) -> subprocess.Popen[str]:
     """Start `command` at a low priority, with pipes for its output and errors. Raise StopError if that fails."""

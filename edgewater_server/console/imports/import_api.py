@@ -24,8 +24,6 @@ from edgewater.protocol.names import check_device
 from .import_job import ImportOptions, UploadedFile, UploadOptions
 from .uploads import FILES_MAX, UploadFolders
 
-__all__ = ["ImportManager", "decode_request"]
-
 IDLE_S = 3600.0
 _IDLE_CHECKS = 60
 """How often in IDLE_S a file is checked for being unused."""

@@ -31,8 +31,6 @@ from edgewater.system.processes.own_command import edgewater_command
 
 from .child_process import start_process
 
-__all__ = ["ImportOptions", "UploadOptions", "UploadedFile"]
-
 ERROR_LINES_MAX = 30
 _DEFAULT_DIRECTORY = "edgewater-data"
 _PROGRESS_PATTERN = re.compile(r": +(\d+)%, ")

@@ -19,8 +19,6 @@ from edgewater.system.processes.own_command import edgewater_command
 from .child_process import start_process
 from .import_api import decode_request
 
-__all__ = ["PastImports"]
-
 IMPORTS_SHOWN = 200
 
 

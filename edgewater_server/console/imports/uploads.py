@@ -18,8 +18,6 @@ from edgewater.protocol.import_folders import UPLOADS_FOLDER
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.system.files.file_locks import try_lock
 
-__all__ = ["BYTES_MAX", "FILES_MAX", "UploadFolders"]
-
 FILES_MAX = 4
 BYTES_MAX = 4_000_000_000
 FREE_BYTES_MIN = 500_000_000

@@ -12,8 +12,6 @@ from lake.dead_letters.details import format_details
 from lake.dead_letters.search import MAPPING_SQL, WITH_IDS_SQL, get_dead_letter, summarize_reason
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["DeadLetterSummary", "format_dead_letter", "summarize_dead_letters"]
-
 SOURCES_MAX = 100
 REASONS_MAX = 10
 

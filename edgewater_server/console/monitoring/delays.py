@@ -18,8 +18,6 @@ from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report_types import ProblemEntry, StatusReport
 from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 
-__all__ = ["NOT_RUNNING", "Delay", "affects_job", "list_delays", "list_job_delays"]
-
 LAG_MAX_S = 30.0
 BACKLOG_BATCHES_MAX = 10
 """A device that is up to date has some seconds of batches that wait for their acknowledgement. For a fast one that is

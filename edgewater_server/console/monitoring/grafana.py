@@ -28,16 +28,6 @@ if TYPE_CHECKING:
 
     from .overview import Overview
 
-__all__ = [
-    "RefreshSnapshots",
-    "build_chart_rows",
-    "build_device_rows",
-    "build_problem_rows",
-    "build_status_rows",
-    "list_reading_names",
-    "query_as_json",
-]
-
 SNAPSHOT_TTL_S = 30.0
 SNAPSHOTS_MAX = 16
 DEVICES_MAX = 20

@@ -16,8 +16,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST, qualify_name
 from .dead_letters import DeadLetterSummary, summarize_dead_letters
 from .status_poller import StatusPoller
 
-__all__ = ["build_jobs_page"]
-
 _WORKER_PREFIX = "worker-"
 _STEP_KINDS = ("batch", "keyed")
 _FIX_FILE = "Fix and save the job's file."

@@ -52,8 +52,6 @@ from .status_poller import StatusPoller
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["build_monitoring_routes"]
-
 FILES = Path(__file__).parents[1] / "files"
 POINTS = 800
 

@@ -22,15 +22,6 @@ from edgewater_server.status.report_types import (
 
 from .delays import Delay
 
-__all__ = [
-    "EmptyOverview",
-    "Overview",
-    "OverviewProblem",
-    "build_overview",
-    "get_row_rates",
-    "list_problems",
-]
-
 ALARMS_SHOWN = 10
 _DEFAULT_JOB = "readings"
 """The job that writes incoming rows unchanged. Other jobs derive tables from the same rows."""

@@ -13,8 +13,6 @@ from edgewater_server.status.report import build_status_report
 
 from .overview import get_row_rates
 
-__all__ = ["OverviewHistory"]
-
 INTERVAL_S = 15.0
 POINTS_MAX = 120
 

@@ -14,8 +14,6 @@ from typing import NamedTuple
 
 from edgewater_server.status.report_types import ConditionEntry, StatusReport
 
-__all__ = ["METRICS", "DiskUsage", "format_metrics"]
-
 METRICS = {
     "edgewater_problems": ("gauge", "Problems that `edgewater status` reports."),
     "edgewater_problem": ("gauge", "Problems, by the service that reports them and by what they are about."),

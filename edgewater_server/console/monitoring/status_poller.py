@@ -24,8 +24,6 @@ from .delays import NOT_RUNNING, list_delays
 from .overview import EmptyOverview, Overview, build_overview
 from .overview_history import OverviewHistory
 
-__all__ = ["POLL_INTERVAL_S", "StatusPoller"]
-
 POLL_INTERVAL_S = 2.0
 RATE_WINDOW_POLLS = 5
 VIEWER_TIMEOUT_S = 10.0

@@ -17,8 +17,6 @@ from .macro_input import Reading, Series
 from .periods import Period, format_time, query_rows
 from .states import TEXT_CHARACTERS_MAX
 
-__all__ = ["query_alarm_states"]
-
 ALARMS_MAX = 1000
 
 

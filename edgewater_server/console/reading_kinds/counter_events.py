@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from lake.devices.reading_settings import CounterRestarts
 from lake.query.macros.counter_evidence import NEIGHBORS
 
-__all__ = ["HOUR_S", "RULE_NEEDS", "STEP_COLUMNS", "RuleNeeds", "build_doubling_test"]
-
 HOUR_S = 3600
 STEP_COLUMNS = """"max" - coalesce(lag("max") OVER series, "min") AS rise,
     ("min" <> "max")::INT + (lag("max") OVER series < "min" IS TRUE)::INT AS changes,

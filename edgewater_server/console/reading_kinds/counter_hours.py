@@ -23,8 +23,6 @@ from .counter_events import HOUR_S, STEP_COLUMNS, RuleNeeds, build_doubling_test
 from .macro_input import CONTEXT_S, Reading, Series, select_partials
 from .periods import Period, query_rows
 
-__all__ = ["NeededHours", "query_needed_hours"]
-
 _SPAN_MAX_S = CONTEXT_S // 2
 """The readings that are given to the macro lie closer than this, or it would take the time between them for a gap."""
 

@@ -20,8 +20,6 @@ from .counter_hours import NeededHours
 from .macro_input import Reading, Series, round_down, select_minutes, select_numbers, select_partials
 from .periods import Period, format_time
 
-__all__ = ["select_counter_rows"]
-
 _ONLY_RISES = """lag("max") OVER stretch <= "first" AND "first" = "min"
     AND "max" = "last" AND "last" <= lead("min") OVER stretch"""
 _HAS_FALL = 'arg_min("first", first_ts) != min("min") OR arg_max("last", last_ts) != max("max")'

@@ -22,8 +22,6 @@ from .macro_input import Series
 from .periods import Period
 from .state_lines import query_state_lines
 
-__all__ = ["query_counters_and_states"]
-
 STEPS_MAX = 400
 
 

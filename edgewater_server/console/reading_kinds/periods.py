@@ -11,8 +11,6 @@ from edgewater_server.console.device_data.device_history import MEMORY_BYTES, TI
 from lake.query.errors import QueryTimeoutError
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["Period", "Window", "format_time", "list_windows", "query_rows"]
-
 
 class Window(NamedTuple):
     """A window, cut to the period. `key` is its `window_start`, which for the first may lie before the period."""

@@ -25,8 +25,6 @@ from .macro_input import CONTEXT_S, Reading, Series, find_start, select_partials
 from .periods import Period, Window, list_windows, query_rows
 from .states import query_states
 
-__all__ = ["query_state_lines"]
-
 EXACT_NUMBERS_MAX = 20_000
 """With steps of an hour or more, a series with more numbers in the period comes from minutes."""
 EXACT_NUMBERS_SHORT_STEPS_MAX = 250_000

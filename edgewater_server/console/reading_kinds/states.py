@@ -15,8 +15,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from .macro_input import Reading, Series, select_state_rows
 from .periods import Period, Window, list_windows, query_rows
 
-__all__ = ["query_states"]
-
 STATES_MAX = 12
 TEXT_CHARACTERS_MAX = 200
 

@@ -24,8 +24,6 @@ from .kept_snapshots import KeptSnapshots
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["ArrowApi"]
-
 CONCURRENT_COMMANDS_MAX = 2
 WAIT_S = 25.0
 """This and a query's time limit together stay below the 60 s for which nginx waits."""

@@ -35,8 +35,6 @@ from lake.snapshots.snapshot_files import NO_VERSION
 from . import query_api
 from .kept_snapshots import KeptSnapshots
 
-__all__ = ["choose_limits", "encode_stream", "run_command"]
-
 BATCH_ROWS = 32_768
 _FIXED_LIMIT = "only on the server itself, because the console's limit is fixed"
 _SNAPSHOT_SCHEMA = pa.schema(

@@ -11,16 +11,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 from lake.planner.halted_tables import NOT_UPDATED
 
-__all__ = [
-    "CSV_MEDIA_TYPE",
-    "PLAIN_STYLE",
-    "Download",
-    "DownloadTooLargeError",
-    "FileStyle",
-    "WorkbookTooLargeError",
-    "parse_style",
-]
-
 CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
 
 

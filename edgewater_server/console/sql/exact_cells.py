@@ -11,8 +11,6 @@ from edgewater.text.numbers import format_exact
 from lake.output.json_lines import to_json_value
 from lake.output.output_formats import format_cells
 
-__all__ = ["format_exact_cells"]
-
 
 def format_exact_cells(table: pa.Table, characters_max: int) -> Iterator[list[str | None]]:
     """Like `format_cells()`, but no number is rounded, and NULL is None."""

@@ -23,8 +23,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from .download_file import PLAIN_STYLE, DownloadTooLargeError, FileStyle, WorkbookTooLargeError
 from .query_api import CSV_ROWS_MAX, stream_query
 
-__all__ = ["MEDIA_TYPE", "query_to_excel"]
-
 MEDIA_TYPE = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CELLS_MAX = 5_000_000
 """Writing this many takes a minute or two, during which the browser and any proxy wait for the first byte."""

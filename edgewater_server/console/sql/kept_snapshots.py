@@ -21,8 +21,6 @@ from edgewater.errors import RejectError
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["KeptSnapshots"]
-
 SNAPSHOTS_MAX = 64
 
 

@@ -22,8 +22,6 @@ from lake.tables.large_values import is_bytes_type, is_large_type
 from lake.tables.schema import arrow_schema
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["ResultValues", "query_newest_values"]
-
 VALUE_BYTES_MAX = 8_000_000
 NEWEST_COLUMNS_MAX = 12
 _LIMITS = QueryLimits(timeout_s=20.0, memory_bytes=500_000_000)

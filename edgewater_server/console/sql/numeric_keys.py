@@ -8,8 +8,6 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 
-__all__ = ["NumberColumn", "find_numeric_keys", "is_key_name"]
-
 _KEY_NAME = re.compile(r"(?i:(?:^|[^a-z])(?:id|number|nr|serial|channel)|[^a-z]no)$|[a-z](?:Id|ID|Number|No)$")
 """`no` alone is a gas."""
 

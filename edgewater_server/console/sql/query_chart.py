@@ -21,8 +21,6 @@ from lake.output.output_formats import is_number
 
 from .numeric_keys import NumberColumn, find_numeric_keys
 
-__all__ = ["ROWS_MAX", "QueryChart"]
-
 ROWS_MAX = 2000
 PLOTS_MAX = 6
 LINES_MAX = 12

@@ -10,8 +10,6 @@ from lake.query.syntax.sql_parser import list_reserved_words
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.views.table_listing import list_tables
 
-__all__ = ["describe_tables_for_page"]
-
 _BUILTIN_ORDER = (
     "readings", "readings_text", "readings_all", "wide", "latest", "readings_1m", "readings_1h", "devices",
     "device_readings", "dead_letters", "skipped", "clock_corrections",

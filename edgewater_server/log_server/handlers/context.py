@@ -14,8 +14,6 @@ from edgewater_server.log_server.memory_budget import MemoryBudget
 from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.store import LogStore
 
-__all__ = ["LEADER_EPOCH", "NODE_ID", "BrokerContext", "BudgetedResponse", "Handler", "HandlerResult"]
-
 NODE_ID = 0
 LEADER_EPOCH = 0
 

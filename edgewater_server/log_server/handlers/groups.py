@@ -33,19 +33,6 @@ from edgewater_server.log_server.error_codes import ErrorCode, ProtocolError
 
 from .context import BrokerContext
 
-__all__ = [
-    "delete_groups",
-    "describe_groups",
-    "heartbeat",
-    "join_group",
-    "leave_group",
-    "list_groups",
-    "offset_commit",
-    "offset_delete",
-    "offset_fetch",
-    "sync_group",
-]
-
 _LOG = logging.getLogger(__name__)
 METADATA_CHARACTERS_MAX = 4096
 _INVITES_FROM_VERSION = 4

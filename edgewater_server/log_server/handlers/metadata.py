@@ -26,8 +26,6 @@ from edgewater_server.log_server.store import LogTopic
 
 from .context import LEADER_EPOCH, NODE_ID, BrokerContext
 
-__all__ = ["api_versions", "describe_cluster", "find_coordinator", "init_producer_id", "metadata"]
-
 _LOG = logging.getLogger(__name__)
 _GROUP_KEY = 0
 

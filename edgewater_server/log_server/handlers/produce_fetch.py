@@ -22,8 +22,6 @@ from edgewater_server.log_server.partition import LogPartition
 
 from .context import LEADER_EPOCH, BrokerContext, BudgetedResponse, HandlerResult
 
-__all__ = ["fetch", "list_offsets", "produce"]
-
 _LOG = logging.getLogger(__name__)
 WAIT_MAX_S = 60.0
 _ACKS_ALL = -1

@@ -30,16 +30,6 @@ from edgewater_server.log_server.topic_config import CONFIG_TYPES, check_configs
 
 from .context import NODE_ID, BrokerContext
 
-__all__ = [
-    "alter_configs",
-    "create_partitions",
-    "create_topics",
-    "delete_records",
-    "delete_topics",
-    "describe_configs",
-    "incremental_alter_configs",
-]
-
 # Kafka's codes for resource types, for the sources of settings, and for operations on settings.
 _TOPIC = 2
 _BROKER = 4

@@ -6,8 +6,6 @@ from enum import IntEnum
 
 from edgewater.errors import DecodeError, quote_value
 
-__all__ = ["FieldReader", "PacketError", "Reason", "are_topics", "decode_varint", "encode_text", "encode_varint"]
-
 _VARINT_BYTES_MAX = 4
 
 

@@ -13,27 +13,6 @@ from . import properties
 from .fields import FieldReader, PacketError, Reason, are_topics, decode_varint
 from .properties import Property, read_properties
 
-__all__ = [
-    "CONNECT",
-    "PUBACK",
-    "Connect",
-    "Disconnect",
-    "Message",
-    "Packet",
-    "Ping",
-    "Puback",
-    "Pubrel",
-    "Subscribe",
-    "Subscription",
-    "Unsubscribe",
-    "find_body",
-    "is_version_5",
-    "parse_connect",
-    "parse_packet",
-    "parse_run",
-    "split_pubacks",
-]
-
 # The first byte of each packet. Only PUBLISH has variable flags in it.
 CONNECT = 0x10
 _PUBLISH = 0x30

@@ -10,20 +10,6 @@ from .fields import Reason, encode_text, encode_varint
 from .incoming import Connect
 from .properties import Property
 
-__all__ = [
-    "PINGRESP",
-    "PUBACK",
-    "PUBCOMP",
-    "PUBREC",
-    "encode_acknowledgement",
-    "encode_connack",
-    "encode_disconnect",
-    "encode_publish",
-    "encode_refusal",
-    "encode_suback",
-    "encode_unsuback",
-]
-
 _CONNACK = 0x20
 _PUBLISH = 0x30
 PUBACK = 0x40

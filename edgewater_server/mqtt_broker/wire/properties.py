@@ -11,19 +11,6 @@ from typing import Any
 
 from .fields import FieldReader, PacketError, Reason
 
-__all__ = [
-    "IN_ACKNOWLEDGEMENT",
-    "IN_CONNECT",
-    "IN_DISCONNECT",
-    "IN_PUBLISH",
-    "IN_SUBSCRIBE",
-    "IN_UNSUBSCRIBE",
-    "IN_WILL",
-    "Property",
-    "Readers",
-    "read_properties",
-]
-
 PROPERTIES_MAX = 65_535
 
 

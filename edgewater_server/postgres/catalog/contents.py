@@ -15,8 +15,6 @@ from lake.views.table_listing import ListedTable
 
 from .tables import CATALOG_OID, MAIN_OID
 
-__all__ = ["build_base_relations"]
-
 _FIRST_TABLE_OID = 16384
 _TABLE_OIDS = 1 << 30
 _SQL_NAMES = {

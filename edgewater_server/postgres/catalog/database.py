@@ -28,8 +28,6 @@ from .functions import MACROS
 from .rewriting import rewrite_query
 from .tables import VIEWS
 
-__all__ = ["CatalogDatabase"]
-
 _VIEWS = [Relation(name, (), None, select=select) for name, select in VIEWS.items()]
 _VIEWS[-1] = replace(_VIEWS[-1], macros=MACROS)
 _NAMES_THAT_NEED_TABLES = ("pg_class", "pg_attribute", "pg_tables", "pg_views", "information_schema", "regclass")

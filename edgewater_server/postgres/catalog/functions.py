@@ -6,8 +6,6 @@ tables of `contents.py`, whose column names contain a space.
 
 from __future__ import annotations
 
-__all__ = ["MACROS", "MACRO_NAMES", "OBJECT_TYPES", "SERVER_FUNCTIONS", "USER_KEYWORDS"]
-
 USER_KEYWORDS = ("current_user", "session_user", "current_role", "user")
 OBJECT_TYPES = ("regclass", "regnamespace", "regproc", "regtype")
 

@@ -21,8 +21,6 @@ from lake.query.syntax.syntax_tree import Node, format_query, parse_template, wa
 from .functions import MACRO_NAMES, OBJECT_TYPES, USER_KEYWORDS
 from .routing import find_catalog_name, find_tables, is_user_keyword
 
-__all__ = ["rewrite_query"]
-
 NESTED_MACROS_MAX = 4
 """A macro repeats its arguments, so nested calls grow exponentially, in memory that DuckDB does not count."""
 

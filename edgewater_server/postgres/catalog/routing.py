@@ -14,8 +14,6 @@ from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from .functions import OBJECT_TYPES, SERVER_FUNCTIONS, USER_KEYWORDS
 from .tables import VIEWS
 
-__all__ = ["find_catalog_name", "find_tables", "is_catalog_query", "is_user_keyword"]
-
 _SCHEMAS = ("pg_catalog", "information_schema")
 _MAY_BE_CATALOG_QUERY = re.compile(
     "|".join(["pg_", "information_schema", *SERVER_FUNCTIONS, *USER_KEYWORDS, *OBJECT_TYPES]), re.IGNORECASE

@@ -9,8 +9,6 @@ query that is sent here by mistake fails.
 
 from __future__ import annotations
 
-__all__ = ["CATALOG_OID", "MAIN_OID", "VIEWS"]
-
 CATALOG_OID = 11
 MAIN_OID = 2200
 _LAKE_SCHEMA = f'(SELECT min("schema name") FROM "schema rows" WHERE "schema oid" = {MAIN_OID})'

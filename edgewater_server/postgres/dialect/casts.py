@@ -11,8 +11,6 @@ from lake.query.syntax.syntax_tree import Node
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .numbers import FLOATS, MIXED_SCALES, cast_to_scale, format_digits, get_scale, is_inexact, mark_inexact
 
-__all__ = ["CAST_RULES", "rewrite_cast", "rewrite_membership"]
-
 _TEXTS = ("VARCHAR", UNKNOWN)
 _REAL_BITS = 24
 _PLAIN_NUMBER = re.compile(r"\s*[+-]?\d{1,18}(?:\.(\d{0,18}))?\s*", re.ASCII)

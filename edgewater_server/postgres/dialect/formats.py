@@ -18,8 +18,6 @@ from lake.query.syntax.syntax_tree import Node
 from .context import TIMESTAMPTZ, Context
 from .numbers import FLOATS, format_digits, get_scale, is_inexact
 
-__all__ = ["FORMAT_RULES"]
-
 FORMAT_CHARACTERS_MAX = 200
 
 _DIGITS = {

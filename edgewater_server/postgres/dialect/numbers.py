@@ -24,21 +24,6 @@ from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .time_functions import subtract_times
 
-__all__ = [
-    "FLOATS",
-    "MIXED_SCALES",
-    "NUMBER_RULES",
-    "align_scales",
-    "cast_to_scale",
-    "format_digits",
-    "get_scale",
-    "is_inexact",
-    "mark_inexact",
-    "remove_marks",
-    "rewrite_choice",
-    "rewrite_comparison",
-]
-
 FLOATS = ("FLOAT", "DOUBLE")
 _INEXACT_SCALE = 21
 INEXACT = f"DECIMAL(38, {_INEXACT_SCALE})"

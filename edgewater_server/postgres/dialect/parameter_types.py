@@ -15,8 +15,6 @@ from lake.query.syntax.syntax_tree import Node
 from .context import INTEGERS, TIMESTAMPTZ, UNKNOWN, Context
 from .numbers import cast_to_scale, get_scale, mark_inexact
 
-__all__ = ["cast_parameter", "infer_from_place"]
-
 _NAMES = {
     **dict.fromkeys(INTEGERS, "int8"), "SMALLINT": "int2", "INTEGER": "int4", "FLOAT": "float4", "DOUBLE": "float8",
     "BOOLEAN": "bool", "BLOB": "bytea", "DATE": "date", "TIME": "time", "TIMESTAMP": "timestamp",

@@ -37,8 +37,6 @@ from .time_functions import (
     rewrite_date_trunc_in_zone,
 )
 
-__all__ = ["infer_open_parameters", "rewrite_query"]
-
 _Rule = Callable[[Node, Context], Node | None]
 """Returns what replaces an expression, or None to keep it. It may also change the expression's operands in place."""
 

@@ -8,8 +8,6 @@ from lake.query.syntax.syntax_tree import Node, parse_template
 from .context import UNKNOWN, Context
 from .time_functions import cast_date
 
-__all__ = ["narrow_series_table", "rewrite_series", "unnest_series"]
-
 
 def rewrite_series(node: Node, context: Context) -> None:
     """Give a series of dates the session's zone, and make a step of 0 an error."""

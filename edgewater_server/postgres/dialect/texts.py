@@ -19,8 +19,6 @@ from lake.query.syntax.syntax_tree import Node
 
 from .context import Context
 
-__all__ = ["LIKE_FUNCTIONS", "TEXT_RULES", "rewrite_escapes"]
-
 LIKE_FUNCTIONS = {"~~": "like_escape", "!~~": "not_like_escape", "~~*": "ilike_escape", "!~~*": "not_ilike_escape"}
 
 _SIMILAR_PART = re.compile(r"\\.?|\[\^?\]?(?:\[:\w+:\]|[^\]])*\]|.", re.DOTALL)

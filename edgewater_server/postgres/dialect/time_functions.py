@@ -9,15 +9,6 @@ from lake.query.syntax.syntax_tree import Node
 
 from .context import TIMESTAMPTZ, Context
 
-__all__ = [
-    "TIME_RULES",
-    "cast_date",
-    "find_clock_call",
-    "rewrite_date_bin",
-    "rewrite_date_trunc_in_zone",
-    "subtract_times",
-]
-
 _BAD_STRIDE = format_failure("'the stride of date_bin() must be greater than zero, and have no months or years'")
 _STRIDE_US = f"CASE WHEN year(x) <> 0 OR month(x) <> 0 OR epoch_us(x) <= 0 THEN {_BAD_STRIDE} ELSE epoch_us(x) END"
 _UNITS_WITHIN_A_DAY = ("microsecond", "millisecond", "second", "minute", "hour")

@@ -23,16 +23,6 @@ from stream_jobs.cluster.hosts import Cluster
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.shared_status.settings import StatusSettings
 
-__all__ = [
-    "check_original_stopped",
-    "check_shared_lake",
-    "check_unused_folder",
-    "find_running_original",
-    "list_foreign_settings",
-    "list_missing_access",
-    "list_unshared_parts",
-]
-
 _USED_FOLDERS = {"ca": "a CA", "lake": "a lake", "log": "a log", JOURNAL_FOLDER: "a journal"}
 _ADDRESSES = (("mapping", "http_host"), ("mapping", "http_relay_host"))
 _PATHS = (

@@ -37,8 +37,6 @@ from .checks import list_unshared_parts
 from .replacement import check_generation, check_still_first
 from .role import BrokerPorts, RoleLines
 
-__all__ = ["FirstHost"]
-
 
 class FirstHost:
     """A `HostRole`. `options.device` must be the name of the stack's own agent."""

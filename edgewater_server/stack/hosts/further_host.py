@@ -45,8 +45,6 @@ from .role import BrokerPorts, RoleLines
 if TYPE_CHECKING:
     from edgewater_server.hosts.host_sync import HostSync
 
-__all__ = ["FurtherHost"]
-
 _FIRST_FETCH_WAIT_S = 3.0
 
 

@@ -30,8 +30,6 @@ from stream_jobs.cluster.hosts import FIRST_HOST, has_other_hosts, read_host_nam
 from stream_jobs.cluster.rule_difference import RULES
 from stream_jobs.worker.settings import WorkerSettings
 
-__all__ = ["ProjectFollower", "compute_project_digests"]
-
 _QUERY_FILE = re.compile(rb"""["']([\w./{}*-]*\.sql)["']""")
 _QUERY_FILES_INTERVAL_S = 2.0
 

@@ -19,8 +19,6 @@ from stream_jobs.cluster.hosts import read_cluster
 
 from .checks import find_running_original
 
-__all__ = ["check_generation", "check_still_first"]
-
 _TIMEOUT_S = 60.0
 _CUT_OFF_TIMEOUT_S = 10.0
 """The broker starts only afterwards, so sensors wait this long for a lake that does not answer."""

@@ -13,8 +13,6 @@ from edgewater.status.services import HostSyncEntry
 from edgewater_server.stack.stack import StackAddresses
 from edgewater_server.stack_files.data_directory import SavedPorts
 
-__all__ = ["BrokerPorts", "HostRole", "RoleLines"]
-
 
 class BrokerPorts(NamedTuple):
     """The port for devices (0: any free one) and, if that has TLS, the one for this machine's services."""

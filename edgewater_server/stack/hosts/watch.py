@@ -17,8 +17,6 @@ from stream_jobs.cluster.generation import is_replaced
 from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
-__all__ = ["ClusterWatch"]
-
 DRAIN_TIMEOUT_S = 15.0
 _DRAIN_POLL_S = 0.2
 _BROKER_CLIENTS = ("bridge", "gateway", "controller", "mapping")

@@ -24,8 +24,6 @@ from lake.tables.parquet_writer import EXACT_DICTIONARIES
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["distinct_values"]
-
 FILES_CACHED = 100_000
 _DICTIONARY_BYTES_MAX = 256 * 1024
 """Parquet stops adding to a dictionary at 1 MiB, so one that is much smaller was never cut off."""

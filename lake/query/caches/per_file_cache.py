@@ -21,8 +21,6 @@ from lake.query.engine import QueryLimits, run_internal_query
 from lake.query.raw_rows import raw_rows_source
 from lake.query.relations import Relation
 
-__all__ = ["CACHE_BYTES_MAX", "query_per_file"]
-
 CACHE_BYTES_MAX = 64_000_000
 _OVERHEAD_BYTES_PER_FILE = 2000
 """The memory that a cache entry needs for each file, besides its rows."""

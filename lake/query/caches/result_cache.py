@@ -16,8 +16,6 @@ import pyarrow as pa
 
 from lake.query.caches.bounded_cache import BoundedCache
 
-__all__ = ["query_if_changed"]
-
 RESULTS_MAX = 64
 BYTES_MAX = 16_000_000
 

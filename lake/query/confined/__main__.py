@@ -12,8 +12,6 @@ from lake.stores.spill import share_spill_folder
 
 from . import landlock, memory_limit
 
-__all__ = ["main"]
-
 
 def main() -> None:
     """Confine this process, and then serve queries until the service closes the socket."""

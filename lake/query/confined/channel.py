@@ -9,8 +9,6 @@ from enum import IntEnum
 
 import pyarrow as pa
 
-__all__ = ["Channel", "FrameKind"]
-
 _HEADER = struct.Struct("<BQ")
 _POLL_INTERVAL_S = 0.02
 

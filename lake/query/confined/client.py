@@ -35,8 +35,6 @@ from .memory_limit import OUT_OF_MEMORY_STATUS, PROCESS_BYTES_MAX
 from .messages import End, Query, Request, SentRelation, encode_limits
 from .pool import query_processes
 
-__all__ = ["check_tree_size", "stream_confined_query"]
-
 GRACE_S = 1.0
 START_TIMEOUT_S = 60.0
 _OUT_OF_MEMORY_WORDS = ("bad_alloc", "Out of Memory", "allocate memory")

@@ -14,8 +14,6 @@ import struct
 
 from edgewater.protocol.fixed_phrases import LANDLOCK_DISABLED, LANDLOCK_FILTERED
 
-__all__ = ["explain_missing_landlock", "forbid_writes"]
-
 _CREATE_RULESET = 444
 _ADD_RULE = 445
 _RESTRICT_SELF = 446

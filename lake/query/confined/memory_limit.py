@@ -14,8 +14,6 @@ from pathlib import Path
 
 from edgewater.limits import KIB, MIB
 
-__all__ = ["OUT_OF_MEMORY_STATUS", "PROCESS_BYTES_MAX", "exit_if_too_large", "limit_mappings", "read_peak_bytes"]
-
 PROCESS_BYTES_MAX = 1_000_000_000
 OUT_OF_MEMORY_STATUS = 12
 

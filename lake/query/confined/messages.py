@@ -19,8 +19,6 @@ from lake.transaction_log.records import Column
 if TYPE_CHECKING:
     from pyarrow.fs import FileSystem
 
-__all__ = ["End", "Query", "Request", "SentRelation", "encode_limits", "encode_rows"]
-
 _ENCODED_FIELDS = ("columns", "reading_columns", "macros", "filesystem", "rows", "names")
 _PLAIN_FIELDS = [field.name for field in fields(Relation) if field.name not in _ENCODED_FIELDS]
 

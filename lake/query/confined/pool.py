@@ -24,8 +24,6 @@ from lake.stores.spill import spill_folder
 
 from .channel import Channel
 
-__all__ = ["ProcessPool", "QueryProcess", "query_processes"]
-
 IDLE_MAX_S = 70.0
 """A dashboard that is refreshed once a minute keeps its process."""
 _COMMAND = (sys.executable, "-P", "-m", "lake.query.confined")

@@ -31,8 +31,6 @@ from .channel import Channel, FrameKind
 from .memory_limit import OUT_OF_MEMORY_STATUS, exit_if_too_large, read_peak_bytes
 from .messages import End, Query, Request, encode_rows
 
-__all__ = ["QueryServer"]
-
 REUSED_PEAK_BYTES_MAX = 400_000_000
 """Caches and allocators keep much of what a query used, and the next query would lack it."""
 TREE_CHARACTERS_MAX = 20_000_000

@@ -8,20 +8,6 @@ from __future__ import annotations
 
 from lake.query.macros.series_spans import GAP_US
 
-__all__ = [
-    "DAY_US",
-    "HOUR_US",
-    "MONTH_US",
-    "NEIGHBORS",
-    "REACH_US",
-    "SHORT_US",
-    "WEEK_US",
-    "YEAR_US",
-    "is_impossible_rise",
-    "is_in_reach",
-    "is_same_series",
-]
-
 NEIGHBORS = 32
 """How many changes a verdict looks at on each side."""
 HOUR_US = 3600 * 10**6

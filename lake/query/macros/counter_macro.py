@@ -14,8 +14,6 @@ from lake.query.macros.daily_rule import DAILY_SPANS, GAP_IS_TOO_SHORT
 from lake.query.macros.lifetime_rule import LIFETIME_SPANS
 from lake.query.macros.series_spans import select_pieces
 
-__all__ = ["COUNTER_MACRO"]
-
 _GUESSED_SPANS = correct_glitches(COUNTER_SPANS)
 
 # DuckDB binds only the CTE that `query_table()` names, so a call neither plans nor runs the other rules.

@@ -32,8 +32,6 @@ from lake.query.macros.counter_evidence import (
 )
 from lake.query.macros.steady_dips import STEADY_DIPS
 
-__all__ = ["correct_glitches"]
-
 
 def _is_just_above(value: str, level: str) -> str:
     return f"{value} BETWEEN {level} AND {level} * 1.01"

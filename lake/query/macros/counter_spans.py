@@ -6,8 +6,6 @@ from __future__ import annotations
 
 from lake.query.macros.series_spans import FINITE_NUMBER, select_readings, select_spans
 
-__all__ = ["COUNTER_READINGS", "COUNTER_SPANS"]
-
 # Without the margin for rounding, a fall from 50000.3 to 50000.2 would exceed a tolerance of 0.1.
 _IS_FALL = """
     CASE WHEN tolerance::DOUBLE = 0 THEN next_value < value

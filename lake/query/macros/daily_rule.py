@@ -23,8 +23,6 @@ from __future__ import annotations
 from lake.query.macros.counter_spans import COUNTER_SPANS
 from lake.query.macros.series_spans import GAP_US
 
-__all__ = ["DAILY_SPANS", "GAP_IS_TOO_SHORT"]
-
 _HOUR_US = 3600 * 10**6
 _HALF_DAY_US = 12 * _HOUR_US
 _SHORTEST_DAY_US = 23 * _HOUR_US

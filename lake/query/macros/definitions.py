@@ -5,8 +5,6 @@ from __future__ import annotations
 from lake.query.macros.local_clock import subtract_elapsed
 from lake.query.macros.series_macros import SERIES_MACROS
 
-__all__ = ["MACROS", "MACRO_NAMES", "WINDOW_MACROS", "get_macro_name"]
-
 WINDOW_MACROS = {
     "hop": ("rows", "every", "length"),
     "session": ("rows", "gap", "key", "split"),

@@ -32,8 +32,6 @@ from lake.query.macros.counter_evidence import (
 )
 from lake.query.macros.counter_spans import COUNTER_SPANS
 
-__all__ = ["LIFETIME_SPANS"]
-
 _SERIES = "WINDOW series AS (PARTITION BY device, name ORDER BY span_number)"
 _MODULUS = "coalesce(rollover::DOUBLE, 0)"
 _SHORT_CHANGES = 5

@@ -19,8 +19,6 @@ from lake.query.macros.local_clock import (
 )
 from lake.query.syntax.analysis import may_call
 
-__all__ = ["CREATE_LOCAL_BUCKETS", "LOCAL_SCHEMA", "USE_LOCAL_BUCKETS", "needs_local_buckets"]
-
 LOCAL_SCHEMA = "local_time"
 
 _HAS_ZONE = "typeof({}) = 'TIMESTAMP WITH TIME ZONE'".format

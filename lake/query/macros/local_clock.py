@@ -7,16 +7,6 @@ does neither for hours: it counts them from a local midnight in January 2000.
 
 from __future__ import annotations
 
-__all__ = [
-    "DUCKDB_BUCKET",
-    "SESSION_ZONE",
-    "follows_clock",
-    "matches_utc_windows",
-    "short_window_offset",
-    "subtract_elapsed",
-    "window_start",
-]
-
 DUCKDB_BUCKET = "system.main.time_bucket"
 SESSION_ZONE = "current_setting('TimeZone')"
 

@@ -19,8 +19,6 @@ from lake.query.macros.series_spans import (
     select_spans,
 )
 
-__all__ = ["SERIES_COLUMNS", "SERIES_MACROS"]
-
 SERIES_COLUMNS = {
     "resample": ("ts", "value"),
     "time_weighted_avg": ("window_start", "mean", "covered_s"),

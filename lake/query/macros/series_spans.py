@@ -14,17 +14,6 @@ from __future__ import annotations
 
 from lake.query.macros.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_clock, short_window_offset, window_start
 
-__all__ = [
-    "FINITE_NUMBER",
-    "GAP_US",
-    "NO_ROWS",
-    "UNAVAILABLE_TEXTS",
-    "is_unavailable",
-    "select_pieces",
-    "select_readings",
-    "select_spans",
-]
-
 UNAVAILABLE_TEXTS = ("unavailable", "unknown")
 """The texts, in any case, with which a device says that a reading has no value."""
 FINITE_NUMBER = "CASE WHEN isfinite(value::DOUBLE) THEN value::DOUBLE END"

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from lake.query.macros.counter_evidence import DAY_US, HOUR_US, REACH_US, SHORT_US, is_same_series
 
-__all__ = ["STEADY_DIPS"]
-
 _HISTORY_US = f"least({DAY_US}, greatest({REACH_US}, {DAY_US}) - {SHORT_US})"
 
 _DAYS_NEAR_FALLS = f"""

@@ -20,8 +20,6 @@ from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, find_argument
 from lake.query.syntax.table_functions import BINDS_SQL, TABLELESS_FUNCTIONS
 
-__all__ = ["QueryAnalysis", "analyze_query", "find_table_path", "may_call", "walk_with_ctes"]
-
 _CACHED_QUERIES_MAX = 256
 _TABLE_PARAMETERS = {
     **dict.fromkeys(WINDOW_MACROS, ("rows", 0)),

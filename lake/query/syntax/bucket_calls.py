@@ -10,8 +10,6 @@ from lake.query.syntax.sql_parser import evaluate_interval, parse_sql
 from lake.query.syntax.syntax_tree import Node, find_macro_argument, format_query, parse_template, walk_syntax_tree
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["has_local_buckets", "is_plain_constant"]
-
 _CACHED_QUERIES_MAX = 128
 _CONSTANT_CLASSES = {"CONSTANT", "CAST", "TYPE", "FUNCTION"}
 _ARITHMETIC = {"+", "-", "*", "/", "trunc"}

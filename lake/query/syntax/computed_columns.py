@@ -5,8 +5,6 @@ from __future__ import annotations
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
-__all__ = ["list_computed_columns"]
-
 _UNIT_KEEPING_FUNCTIONS = frozenset(
     {"abs", "any_value", "arg_max", "arg_min", "avg", "first", "last", "max", "mean", "median", "min", "round"}
 )

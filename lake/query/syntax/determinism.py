@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
-__all__ = ["CLOCK_KEYWORDS", "VOLATILE_FUNCTIONS", "explain_nondeterminism", "is_deterministic", "name_nondeterminism"]
-
 VOLATILE_FUNCTIONS = frozenset(
     {
         "current_connection_id",

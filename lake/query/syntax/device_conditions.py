@@ -16,8 +16,6 @@ from lake.query.syntax.syntax_tree import Node, format_expression, parse_select,
 from lake.query.syntax.time_conditions import list_filtered_tables
 from lake.tables.sql_quoting import quote_literal
 
-__all__ = ["ALL_DEVICES", "DeviceRead", "find_device_reads"]
-
 ALL_DEVICES = "true"
 
 _PLAIN_CLASSES = {"CONSTANT", "COMPARISON", "CONJUNCTION", "OPERATOR", "BETWEEN", "CAST"}

@@ -12,8 +12,6 @@ from lake.query.syntax.sql_parser import parse_current_query
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 from lake.query.syntax.table_functions import ALLOWED_TABLE_FUNCTIONS, BINDS_SQL, REFUSED_TABLE_FUNCTIONS
 
-__all__ = ["reject_hidden_writes"]
-
 _CACHED_QUERIES_MAX = 64
 _WORDS_TO_CHECK = ('"error":true', '"table_function"', '"copy_query_node"', BINDS_SQL)
 """A tree whose JSON has none of these is not decoded, so it may be deeper than Python's recursion limit."""

@@ -13,17 +13,6 @@ from lake.query.connection_cache import open_shared_cursor
 if TYPE_CHECKING:
     import pyarrow as pa
 
-__all__ = [
-    "evaluate_interval",
-    "format_sql_from_json",
-    "list_reserved_words",
-    "name_sql_types",
-    "parse_current_query",
-    "parse_sql",
-    "parse_sql_to_json",
-    "parse_statement",
-]
-
 _PARSED_STATEMENTS_MAX = 32
 
 

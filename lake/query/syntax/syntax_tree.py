@@ -10,21 +10,6 @@ from typing import Any
 from lake.query.macros.definitions import WINDOW_MACROS
 from lake.query.syntax.sql_parser import format_sql_from_json, parse_sql, parse_sql_to_json
 
-__all__ = [
-    "Node",
-    "find_argument",
-    "find_macro_argument",
-    "format_expression",
-    "format_query",
-    "list_parameters",
-    "name_macro_inputs",
-    "name_parameters",
-    "parse_select",
-    "parse_template",
-    "select_parameters",
-    "walk_syntax_tree",
-]
-
 Node = dict[str, Any]
 
 _CACHED_QUERIES_MAX = 64

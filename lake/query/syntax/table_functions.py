@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from lake.query.macros.definitions import WINDOW_MACROS
 
-__all__ = ["ALLOWED_TABLE_FUNCTIONS", "BINDS_SQL", "REFUSED_TABLE_FUNCTIONS", "TABLELESS_FUNCTIONS"]
-
 BINDS_SQL = "json_serialize_plan"
 """The only scalar function that opens tables and files: the plan of the SQL in its argument has their columns."""
 

@@ -28,17 +28,6 @@ from lake.query.syntax.syntax_tree import (
     walk_syntax_tree,
 )
 
-__all__ = [
-    "NOW",
-    "PARTS_MAX",
-    "Comparison",
-    "Condition",
-    "Junction",
-    "TableRead",
-    "find_table_reads",
-    "list_filtered_tables",
-]
-
 PARTS_MAX = 100
 NOW = "edgewater_now"
 """The column that stands for the current time in the SQL of a bound."""

@@ -27,8 +27,6 @@ from stream_jobs.checkpoints.restore import restore_partition, try_decode_header
 from stream_jobs.checkpoints.truncation_check import read_verified
 from stream_jobs.kafka_client import LogChangedError, LogRecord, Producer
 
-__all__ = ["CurrentPlacement"]
-
 ATTEMPTS_MAX = 5
 
 

@@ -19,8 +19,6 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import parse_message_header
 from stream_jobs.kafka_client import LogRecord
 
-__all__ = ["SAMPLE_RECORDS", "PartitionSample", "SamplingLogClient", "compute_shard_rates", "sample_partition"]
-
 SAMPLE_RECORDS = 2000
 _SPAN_MIN_MS = 1000
 

@@ -17,8 +17,6 @@ from dataclasses import dataclass
 
 from edgewater.errors import RejectError
 
-__all__ = ["RATIO_MAX", "RebalancePlan", "check_weights", "compute_imbalance", "plan_rebalance"]
-
 RATIO_MAX = 1.1
 """The default target for the imbalance, which is the highest ratio of a partition's load to its fair share."""
 

@@ -32,8 +32,6 @@ from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable, encode_history
 from .step_input import StepInput, create_history
 
-__all__ = ["adopt_steps"]
-
 
 def adopt_steps(
     snapshot: InternalSnapshot,

@@ -29,8 +29,6 @@ from .key_indexes import KeyQueue
 from .row_labels import KEY, TIME
 from .step_input import StepInput
 
-__all__ = ["BackfillCounter", "count_rerun_rows"]
-
 _FIRST_COUNT_AFTER_S = 2.0
 _RECOUNT_INTERVAL_S = 30.0
 _COUNTING_SHARE = 0.02

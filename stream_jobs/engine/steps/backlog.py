@@ -17,8 +17,6 @@ from .status import combine_progress
 from .step_input import StepInput, create_history
 from .verification import verify_keys
 
-__all__ = ["find_backlog", "find_history", "find_unprocessed_region", "read_step_progress"]
-
 
 def read_step_progress(source: StepInput) -> Progress:
     """Return the progress that all slots of the step have reached."""

@@ -24,8 +24,6 @@ from .batch_results import Batch, label_results
 from .failures import describe_failed_row
 from .protocol import Failure, KeyOutcome, KeyRun, RunReply, RunRequest, decode_rows, encode_rows
 
-__all__ = ["SAMPLE_ROWS", "BatchCalls"]
-
 SAMPLE_ROWS = 32
 """A step stops only once it has failed for this many rows, with no success in between."""
 

@@ -17,8 +17,6 @@ from edgewater.errors import RejectError
 from edgewater.protocol.streams import ROW_KEY_COLUMN
 from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 
-__all__ = ["Batch", "label_results"]
-
 
 @dataclass(frozen=True, slots=True)
 class Batch:

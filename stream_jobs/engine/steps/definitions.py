@@ -20,15 +20,6 @@ from lake.transaction_log.regions import EVERYTHING, clip_region
 from .protocol import StepDescription
 from .step_input import StepInput
 
-__all__ = [
-    "build_earlier_input",
-    "find_step_owner",
-    "is_edited",
-    "list_definitions",
-    "list_slots_to_rerun",
-    "read_slots",
-]
-
 
 def find_step_owner(snapshot: InternalSnapshot, job: str, step: StepDescription) -> str | None:
     """Return the id of the job named `job`, if the catalog has `step` as it is described. Otherwise return None."""

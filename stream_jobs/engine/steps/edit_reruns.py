@@ -31,8 +31,6 @@ from .rerun import Rerun
 from .rerun_losses import Loss, can_accept
 from .step_input import StepInput
 
-__all__ = ["EditReruns", "Turn"]
-
 _log = logging.getLogger("edgewater.worker")
 
 

@@ -16,8 +16,6 @@ from lake.transaction_log.regions import BEFORE_ALL
 from .history import History
 from .protocol import StepDescription
 
-__all__ = ["find_ended_keys"]
-
 
 def find_ended_keys(
     step: StepDescription, histories: Mapping[str, History], horizon: int, quiet_us: int

@@ -16,8 +16,6 @@ from stream_jobs.jobs.tracebacks import format_step_traceback
 
 from .protocol import Failure
 
-__all__ = ["CONVERSION_ERRORS", "describe_failed_row", "describe_rejected_result", "encode_payload", "find_origin"]
-
 CONVERSION_ERRORS = (RejectError, pa.ArrowException, OverflowError, TypeError, UnicodeError)
 
 

@@ -34,8 +34,6 @@ from .row_labels import HASH, KEY, TIME
 from .state_entries import StateTable
 from .step_input import StepInput
 
-__all__ = ["PART_ROWS", "Feeder", "Part", "Timing", "find_unread_region", "take_next_keys"]
-
 PART_ROWS = 50_000
 """A part has at most this many rows, unless more have the same time. That of a slow function has fewer."""
 _FIRST_REQUEST_ROWS_MAX = 2000

@@ -18,8 +18,6 @@ import msgspec
 
 from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL
 
-__all__ = ["HASH_MODULUS", "UNKNOWN", "Checkpoint", "History", "find_cuts", "list_boundaries"]
-
 HASH_MODULUS = 2**62
 UNKNOWN = -1
 """The count of a checkpoint whose rows are counted when they are next read."""

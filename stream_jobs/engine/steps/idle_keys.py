@@ -9,8 +9,6 @@ from lake.transaction_log.regions import AFTER_ALL
 from .history import History
 from .key_indexes import KeyQueue
 
-__all__ = ["IdleKeys"]
-
 
 class IdleKeys:
     """A queue of the keys of `histories` that wait for their idle call, by the time of their last row.

@@ -10,8 +10,6 @@ from lake.transaction_log.regions import AFTER_ALL
 
 from .history import History
 
-__all__ = ["KeyQueue", "KeysByLastRow"]
-
 _PERIOD_US = 10_000_000
 
 

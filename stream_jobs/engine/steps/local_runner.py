@@ -20,8 +20,6 @@ from .protocol import JobDescription, KeyOutcome, KeyRun, RunReply, RunRequest, 
 from .result_tables import encode_results
 from .row_loop import RowLoop
 
-__all__ = ["LocalRunner", "describe_job", "override_keys"]
-
 _BATCH_ROWS = 5000
 
 

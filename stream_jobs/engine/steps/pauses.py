@@ -6,8 +6,6 @@ from lake.snapshots.progress import ProgressStore
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.clock_jumps import GAP_US_MAX
 
-__all__ = ["is_paused", "update_pause"]
-
 _PAUSE = "/pause"
 
 

@@ -10,19 +10,6 @@ from typing import Protocol
 import msgspec
 import pyarrow as pa
 
-__all__ = [
-    "Failure",
-    "JobDescription",
-    "KeyOutcome",
-    "KeyRun",
-    "RunReply",
-    "RunRequest",
-    "StepDescription",
-    "StepRunner",
-    "decode_rows",
-    "encode_rows",
-]
-
 
 class StepDescription(msgspec.Struct, frozen=True):
     """A stateful step without its functions. `input` is the table or view that it reads."""

@@ -61,8 +61,6 @@ from .step_input import StepInput, check_step_input, create_history
 from .step_letters import StepLetters, combine_letter_edits
 from .verification import verify_keys
 
-__all__ = ["LetterChanges", "Rerun"]
-
 _ATTEMPTS_MAX = 30
 _PAUSE_MIN_S = 120.0
 _CHECKPOINT_TIMEOUT_S = 5.0

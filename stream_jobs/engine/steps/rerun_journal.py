@@ -18,8 +18,6 @@ from lake.snapshots.progress import Progress
 from .history import History
 from .protocol import Failure, decode_rows
 
-__all__ = ["JournalEntry", "Place", "append_entry", "load_results", "read_entries"]
-
 _HEADER_BYTES = 8
 
 

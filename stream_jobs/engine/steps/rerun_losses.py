@@ -25,8 +25,6 @@ from .results import Difference, list_result_keys, name_result_keys
 from .row_labels import KEY
 from .step_input import StepInput
 
-__all__ = ["Loss", "can_accept", "find_loss", "list_new_failures"]
-
 
 @dataclass(frozen=True, slots=True)
 class Loss:

@@ -23,8 +23,6 @@ from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN
 from .results import Difference, ObsoleteResults, Range, compare_results
 from .step_input import StepInput
 
-__all__ = ["JournaledResults", "TableRewrite"]
-
 
 @dataclass(slots=True)
 class JournaledResults:

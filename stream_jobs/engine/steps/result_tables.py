@@ -16,8 +16,6 @@ from stream_jobs.jobs.keyed_state import ROW_TS_COLUMN, Row
 from .failures import CONVERSION_ERRORS, describe_rejected_result
 from .protocol import Failure, encode_rows
 
-__all__ = ["Output", "encode_results"]
-
 _TIMESTAMP = pa.timestamp("us", tz="UTC")
 
 

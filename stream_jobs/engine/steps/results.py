@@ -24,18 +24,6 @@ from .protocol import Failure
 from .row_labels import KEY
 from .step_input import StepInput, make_relation
 
-__all__ = [
-    "Difference",
-    "ObsoleteResults",
-    "Range",
-    "compare_results",
-    "conform_results",
-    "drop_results",
-    "list_result_keys",
-    "name_result_keys",
-    "plan_results",
-]
-
 _PREDICATE_KEYS_MAX = 1000
 _ROW_US = f"epoch_us({ROW_TS_COLUMN})"
 _SURPLUS = "edgewater surplus"

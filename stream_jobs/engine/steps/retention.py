@@ -10,8 +10,6 @@ from lake.derived.horizons import find_horizon, find_next_cutoff
 from lake.derived.plan import Plan
 from lake.snapshots.progress import Progress, ProgressStore, Retention
 
-__all__ = ["group_shares", "group_slots", "list_horizons"]
-
 
 def list_horizons(plan: Plan, retentions: Mapping[str, Retention], now_us: int) -> tuple[int, ...]:
     """Return the horizon that is due now, followed by the later ones until just after `now_us`."""

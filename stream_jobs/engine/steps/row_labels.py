@@ -11,8 +11,6 @@ from functools import reduce
 
 from lake.tables.sql_quoting import quote_identifier
 
-__all__ = ["HASH", "KEY", "TIME", "find_salt", "finish_hash", "hash_columns", "hash_value", "name_key"]
-
 KEY = "edgewater key"
 TIME = "edgewater time"
 HASH = "edgewater hash"

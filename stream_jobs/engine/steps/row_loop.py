@@ -27,8 +27,6 @@ from .failures import describe_failed_row
 from .protocol import Failure, KeyOutcome, KeyRun
 from .result_tables import Output
 
-__all__ = ["RowLoop"]
-
 _Function = Callable[[Row, Any], Any]
 
 

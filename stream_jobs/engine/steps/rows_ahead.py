@@ -12,8 +12,6 @@ import pyarrow as pa
 
 from lake.transaction_log.regions import AFTER_ALL, Region, Span
 
-__all__ = ["RowsAhead"]
-
 
 class RowsAhead:
     """All `rows` of the devices of `span` from its start on, sorted by key and time, with their `keys` and `times`."""

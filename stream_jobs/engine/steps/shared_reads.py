@@ -18,8 +18,6 @@ from edgewater.limits import MIB
 from edgewater.system.clock import Clock
 from lake.commits import Commits
 
-__all__ = ["AGE_MAX_S", "BYTES_MAX", "SharedReads", "get_shared_reads"]
-
 AGE_MAX_S = 5.0
 BYTES_MAX = 16 * MIB
 

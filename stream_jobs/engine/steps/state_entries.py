@@ -29,8 +29,6 @@ from stream_jobs.jobs.state_store import SCHEMA, TOMBSTONE, StateEntries
 from .history import Checkpoint, History
 from .step_input import StepInput, create_history
 
-__all__ = ["StateTable", "encode_history", "load_histories", "mark_rewound"]
-
 _INLINE_BYTES_MAX = 512
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(tuple[list[Checkpoint], int | None])

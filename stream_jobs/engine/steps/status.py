@@ -19,15 +19,6 @@ from lake.transaction_log.regions import merge_spans
 from .protocol import StepDescription
 from .step_input import check_step_input, plan_step_input
 
-__all__ = [
-    "QUERIES_SEE",
-    "REPORTED_SPANS_MAX",
-    "combine_progress",
-    "describe_dominant_key",
-    "describe_step_refresh",
-    "read_step_status",
-]
-
 QUERIES_SEE = "results within seconds"
 REPORTED_SPANS_MAX = 4
 _ESTIMATE_AGE_MAX_US = 120_000_000

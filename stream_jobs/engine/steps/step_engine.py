@@ -41,8 +41,6 @@ from .shared_reads import get_shared_reads
 from .step_input import StepInput, check_step_input
 from .step_share import PassReport, StepShare
 
-__all__ = ["StepEngine"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _RETRY_INTERVAL_S = 10.0

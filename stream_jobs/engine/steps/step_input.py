@@ -42,8 +42,6 @@ from .shared_reads import SharedReads
 from .uncommitted_input import can_label, label_rows, select_uncommitted_rows
 from .wide_rows import read_wide_rows
 
-__all__ = ["StepInput", "check_step_input", "create_history", "make_relation", "plan_step_input"]
-
 _TIE_COLUMNS = ("device", "epoch", "seq", "row")
 _ROWS_AHEAD_MAX = 5000
 _QUERY_ROWS_MAX = 250_000

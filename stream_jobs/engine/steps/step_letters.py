@@ -35,8 +35,6 @@ from .results import Range
 from .row_labels import KEY, TIME
 from .step_input import StepInput, make_relation
 
-__all__ = ["LetterEdit", "StepLetters", "combine_letter_edits"]
-
 _INPUT_ROWS_SHOWN = 3
 _IS_RESULT_SQL = f"starts_with(reason, {quote_literal(RESULT_REASON_PREFIX)})"
 _IDENTITY_COLUMNS = ("job", ROW_KEY_COLUMN, ROW_TS_COLUMN, "payload", "reason")

@@ -55,8 +55,6 @@ from .step_letters import StepLetters, combine_letter_edits
 from .uncommitted_results import UncommittedResults
 from .verification import verify_keys
 
-__all__ = ["CHECKPOINT_BYTES_PER_DAY", "CHECKPOINT_INTERVAL_S", "PassReport", "StepShare"]
-
 _log = logging.getLogger("edgewater.worker")
 
 CHECKPOINT_INTERVAL_S = 300.0

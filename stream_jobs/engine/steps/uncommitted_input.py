@@ -22,8 +22,6 @@ from lake.transaction_log.regions import BEFORE_ALL, Span
 
 from .row_labels import HASH, KEY, TIME, finish_hash, hash_columns, name_key
 
-__all__ = ["can_label", "label_rows", "select_uncommitted_rows"]
-
 _STATISTICS_PRECISION_US = 1000
 
 

@@ -25,8 +25,6 @@ from .failures import CONVERSION_ERRORS
 from .results import Range, drop_results
 from .step_input import StepInput
 
-__all__ = ["UncommittedResults"]
-
 
 class UncommittedResults:
     """The waiting results of the step with the id `step` in some slots. It is false while there are none.

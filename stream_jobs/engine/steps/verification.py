@@ -11,8 +11,6 @@ from lake.transaction_log.regions import Region, Span, merge_spans
 from .history import HASH_MODULUS, UNKNOWN, Checkpoint, History
 from .step_input import StepInput
 
-__all__ = ["Verification", "verify_keys"]
-
 _Suspects = dict[str, list[tuple[int, Checkpoint]]]
 
 

@@ -20,8 +20,6 @@ from lake.transaction_log.regions import AFTER_ALL, BEFORE_ALL, Span
 
 from .row_labels import HASH, KEY, TIME, find_salt, finish_hash, hash_columns, hash_value, name_key
 
-__all__ = ["read_wide_rows"]
-
 _READINGS_PER_COLUMN_MAX = 1000
 _READINGS_MAX = 200_000
 

@@ -10,8 +10,6 @@ from stream_jobs.mappings.vendors.vendor_records import VendorRecord
 from .items import Item, to_places
 from .payloads import find_field
 
-__all__ = ["find_column_fields"]
-
 
 def find_column_fields(rule: MappingRule, value: Any, item: Item | None, reading: str) -> dict[str, Any]:
     """Return an object that has the field of each column at the column's path.

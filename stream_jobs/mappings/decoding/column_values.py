@@ -24,8 +24,6 @@ from stream_jobs.mappings.definition.rules import RECORD_KEY, ColumnRule, Mappin
 from .payload_times import parse_time_us
 from .payloads import find_field
 
-__all__ = ["ROW_COLUMNS_MAX", "CellValue", "build_row", "fill_key_columns", "name_sibling"]
-
 ROW_COLUMNS_MAX = limits.BATCH_COLUMNS_MAX - 2
 """The most columns and siblings in a batch, beside `ts` and `device`."""
 _INT64_END = 1 << 63

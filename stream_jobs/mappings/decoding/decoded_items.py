@@ -16,16 +16,6 @@ import msgspec
 from .column_values import CellValue
 from .payload_times import DstTime
 
-__all__ = [
-    "ITEMS_MAX",
-    "ITEM_BYTES_MAX",
-    "ITEM_READINGS_MAX",
-    "READING_BYTES",
-    "DecodedItem",
-    "UniformItems",
-    "make_picker",
-]
-
 ITEMS_MAX = 50_000
 ITEM_READINGS_MAX = 1000
 ITEM_BYTES_MAX = 256 * 1024

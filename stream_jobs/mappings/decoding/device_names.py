@@ -11,8 +11,6 @@ from stream_jobs.mappings.definition.topic_patterns import to_device_name
 
 from .device_owners import PresetSender
 
-__all__ = ["DeviceNames", "advise_on_collision", "describe_twins"]
-
 NAMES_MAX = 131_072
 _STORED_CHARACTERS_MAX = 256
 _DIGEST_CHARACTERS = 20

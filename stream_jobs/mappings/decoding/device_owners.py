@@ -24,8 +24,6 @@ from edgewater.system.clock import Clock, SystemClock
 from edgewater.text.name_patterns import make_matcher
 from stream_jobs.mappings.definition.topic_patterns import to_device_name
 
-__all__ = ["DeviceOwner", "DeviceOwners", "PresetSender", "list_full_names"]
-
 OWNERS_MAX = 100_000
 _DIGEST_CHARACTERS = 8
 

@@ -12,8 +12,6 @@ from collections.abc import Iterable
 
 from stream_jobs.mappings.definition.rules import MappingRule
 
-__all__ = ["FieldKeys", "PlacedKeys"]
-
 _CACHED_PLACES_MAX = 1024
 
 

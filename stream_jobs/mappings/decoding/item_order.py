@@ -16,8 +16,6 @@ from edgewater.system.series_directions import SeriesDirections
 from .decoded_items import DecodedItem
 from .payload_times import load_offsets
 
-__all__ = ["KeyedItem", "find_series_order", "list_series_keys", "resolve_in_message", "resolve_item"]
-
 
 class KeyedItem(NamedTuple):
     """An item and the keys of its series. Each key maps to whether an equal time may mean the other occurrence."""

@@ -13,8 +13,6 @@ from stream_jobs.mappings.definition.topic_patterns import KEY_FIELD
 
 from .payloads import find_field
 
-__all__ = ["Item", "split_items", "to_places"]
-
 
 class Item(NamedTuple):
     """One message inside a payload."""

@@ -24,8 +24,6 @@ from edgewater.protocol.reading_values import looks_like_id
 from .decoded_items import READING_BYTES
 from .json_fast_path import PAYLOAD_BYTES_MAX, ConvertedString
 
-__all__ = ["JsonShape", "ObjectColumns", "ShapePlan"]
-
 _EXACT_LIMIT = 1 << 53
 """From here on, the general decoder keeps the digits that a float would lose."""
 _IS_EXACT = msgspec.Meta(gt=-_EXACT_LIMIT, lt=_EXACT_LIMIT)

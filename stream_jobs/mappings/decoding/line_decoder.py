@@ -32,8 +32,6 @@ from .payload_times import VALID_FROM_US, VALID_UNTIL_US
 from .payloads import BinaryPayloadError, check_payload_size, find_field
 from .series_names import SeriesCollisions, SeriesNaming
 
-__all__ = ["UNTIMED", "DecodedLines", "LineDecoder", "RejectedLines", "adapt_to_line_protocol", "adapt_to_telegraf"]
-
 UNTIMED = "it has no time that can be read, and an import never uses the time of receipt"
 SEPARATE_LETTERS_MAX = 10
 """The number of dead letters after which further lines that no mapping can read share one."""

@@ -28,8 +28,6 @@ from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
 from .decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, READING_BYTES, DecodedItem
 from .payload_times import VALID_FROM_US, VALID_UNTIL_US
 
-__all__ = ["SeriesCache", "can_cache_series"]
-
 CACHED_BYTES_MAX = 48 * MIB
 _EXACT_FLOAT_LIMIT = float(1 << 53)  # Comparing a float with so large an integer would be slow.
 _STRING_CHARACTERS_MAX = STRING_BYTES_MAX // 4

@@ -30,18 +30,6 @@ from .payload_times import (
 )
 from .time_formats import list_time_formats
 
-__all__ = [
-    "MessageTimes",
-    "TimeFault",
-    "TimeProblem",
-    "find_own_time_us",
-    "is_local",
-    "is_unreadable",
-    "join_time",
-    "read_named_time",
-    "read_time_columns",
-]
-
 _LOCAL_TOLERANCE_US = 120_000_000
 _ZONE_DISTANCE_MAX_US = 15 * 3_600_000_000
 

@@ -21,14 +21,6 @@ from edgewater.errors import RejectError
 from edgewater.protocol.dead_letter_records import PAYLOAD_BYTES_MAX
 from edgewater.text.plurals import count_of
 
-__all__ = [
-    "DEVICE_PATH_PREFIX",
-    "decode_partial_payload",
-    "describe_left_out",
-    "encode_partial_payload",
-    "fits_into_letter",
-]
-
 DEVICE_PATH_PREFIX = "device="
 
 

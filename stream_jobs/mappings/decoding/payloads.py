@@ -10,17 +10,6 @@ from typing import Any
 from edgewater.errors import DecodeError, quote_value
 from edgewater.limits import KIB
 
-__all__ = [
-    "DEPTH_MAX",
-    "PAYLOAD_BYTES_MAX",
-    "BinaryPayloadError",
-    "check_payload_size",
-    "decode_text",
-    "find_field",
-    "parse_payload",
-    "to_json_float",
-]
-
 DEPTH_MAX = 16
 PAYLOAD_BYTES_MAX = 500 * KIB
 """A dead letter keeps more than this, so a payload that was cut there is too large to be replayed."""

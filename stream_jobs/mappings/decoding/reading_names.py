@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import hashlib
 
-__all__ = ["NAME_BYTES_MAX", "shorten_reading_name"]
-
 NAME_BYTES_MAX = 128
 _DIGEST_CHARACTERS = 20
 """With 80 bits, the chance of a collision among a million names that look alike is below 1 in 10**12."""

@@ -15,8 +15,6 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.limits import MIB
 from edgewater.system.cache_budget import ENTRY_BYTES, CacheBudget, measure_bytes
 
-__all__ = ["ReadingScales"]
-
 CACHED_BYTES_MAX = 32 * MIB
 _ARITHMETIC = Context(prec=40)
 """The product of two floats has at most 34 digits."""

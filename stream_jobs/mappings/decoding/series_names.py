@@ -14,8 +14,6 @@ from typing import Any
 
 from edgewater.errors import quote_value
 
-__all__ = ["SeriesCollisions", "SeriesNaming"]
-
 READINGS_MAX = 65_536
 
 

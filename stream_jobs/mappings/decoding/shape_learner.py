@@ -28,8 +28,6 @@ from .json_shapes import JsonShape, ShapePlan
 from .payloads import DEPTH_MAX, find_field, parse_payload
 from .reading_collector import LeftOut, ReadingCollector, TopicRoute
 
-__all__ = ["Forecast", "LearnedShape", "ShapeLearner", "allows_shapes"]
-
 CACHED_BYTES_MAX = 32 * MIB
 CACHED_STRINGS_MAX = 4096
 _CACHED_CHARACTERS_MAX = 64

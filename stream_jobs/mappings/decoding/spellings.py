@@ -8,8 +8,6 @@ import re
 from collections.abc import Collection, Iterable
 from decimal import Decimal
 
-__all__ = ["TextFields", "format_number"]
-
 
 class TextFields:
     """The entries of `texts`. Each also covers the fields nested in it, and `*` stands for any text."""

@@ -7,8 +7,6 @@ from typing import Any
 
 from .payload_times import parse_formatted_time_us, parse_time_us
 
-__all__ = ["CLOCK_PATTERN", "list_time_formats"]
-
 CLOCK_PATTERN = r"\d{1,2}:\d\d(?P<seconds>:\d\d(?P<fraction>[.,]\d{1,6})?)?(?P<half> ?[AP]M)?"
 _DATE_AND_CLOCK = re.compile(
     r"(?P<weekday>[A-Z][a-z]{2},? )?(?P<date>\d{1,4}(?P<mark>[./ -])(?:\d{1,2}|[A-Za-z]{3})(?P=mark)\d{1,4})"

@@ -30,8 +30,6 @@ from .payloads import parse_payload
 from .reading_collector import READINGS_MAX, TopicRoute
 from .shape_learner import Forecast, ShapeLearner, allows_shapes
 
-__all__ = ["RUN_MESSAGES_MIN", "RunPart", "UniformDecoder"]
-
 RUN_MESSAGES_MIN = 8
 """Fewer messages are decoded faster one by one than as columns."""
 _ARRAY_OBJECTS_MIN = 6

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["split_unit"]
-
 _NUMBER_AND_UNIT = re.compile(r"([+-]?[0-9]{1,20}(?:[.,][0-9]{1,20})?) ?([^\s0-9.,:+-]\S{0,15})")
 
 

@@ -12,8 +12,6 @@ from stream_jobs.mappings.definition.rules import Mapping, MappingRule
 from .decode import MessageDecoder
 from .payloads import PAYLOAD_BYTES_MAX
 
-__all__ = ["find_unused_entries"]
-
 _WORK_BYTES_MAX = 20_000_000
 """The entries after this many decoded bytes are not examined."""
 

@@ -13,8 +13,6 @@ from edgewater.protocol.mqtt_url import parse_broker_urls, parse_mqtt_url
 from .rules import Mapping
 from .topic_patterns import find_common_filter
 
-__all__ = ["leave_topics_to_others"]
-
 
 def leave_topics_to_others(mappings: Sequence[Mapping]) -> tuple[Mapping, ...]:
     """Return the mappings, each with the others that have a prior claim to its added topics."""

@@ -12,8 +12,6 @@ from stream_jobs.mappings.formats.parsers import FORMATS
 
 from .presets import PRESETS
 
-__all__ = ["ENTRIES_MAX", "KEYS", "apply_check", "check_keys", "format_unknown"]
-
 ENTRIES_MAX = 1000
 
 KEYS: Map[str, tuple[str, str]] = {

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-__all__ = ["Identify", "identify_by_levels", "identify_sparkplug", "identify_tasmota", "identify_zwave"]
-
 Identify = Callable[[str], str]
 """Takes a topic, and returns the levels that identify its sender, joined by "/"."""
 

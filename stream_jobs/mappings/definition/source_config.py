@@ -17,8 +17,6 @@ from stream_jobs.kafka_connection import KafkaConnection
 from .config_keys import apply_check
 from .topic_patterns import compile_pattern, find_common_filter
 
-__all__ = ["check_broker_urls", "parse_http_token", "parse_kafka_topic", "parse_source", "parse_topic_filters"]
-
 FILTERS_MAX = 32
 _SOURCE_KEYS = (
     "bootstrap_servers",

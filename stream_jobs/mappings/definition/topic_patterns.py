@@ -20,16 +20,6 @@ from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import sanitize_device_name
 from edgewater.text.plurals import count_of
 
-__all__ = [
-    "KEY_FIELD",
-    "FieldGetter",
-    "NameTemplate",
-    "compile_pattern",
-    "find_common_filter",
-    "to_device_name",
-    "topic_matches",
-]
-
 TEMPLATE_CHARACTERS_MAX = 256
 _FIELD_CHARACTERS_MAX = 16_384
 """Every item of a message may use the same field, so this limit keeps the work linear."""

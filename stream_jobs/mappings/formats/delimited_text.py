@@ -12,8 +12,6 @@ from typing import Any
 from edgewater.errors import DecodeError, quote_value
 from stream_jobs.mappings.decoding.payloads import parse_payload
 
-__all__ = ["is_decimal", "parse_delimited_text"]
-
 _KEYS = {mark: re.compile(rf"(?<![^\s,;&|])([^\W\d][\w.-]*) ?{mark}") for mark in "=:"}
 _DECIMAL = re.compile(r"[-+]?\d+(?:\.\d+)?(?:[eE][-+]?\d+)?")
 _NUMBER_WITH_COMMA = re.compile(r"[-+]?(?:\d+(?:\.\d{3})*,\d+|\d{1,3}(?:,\d{3})+\.\d+)(?: ?[^\d\s,;|][^,;|]*)?")

@@ -16,8 +16,6 @@ from .delimited_text import is_decimal
 from .parsers import PARSERS
 from .sparkplug_nodes import MissingBirthError, SparkplugNodes
 
-__all__ = ["DetectedFormat", "describe_binary", "detect_format"]
-
 _SPARKPLUG_PREFIX = "spBv1.0/"
 _COMPRESSIONS = {b"\x1f\x8b\x08": "gzip", b"\x28\xb5\x2f\xfd": "Zstandard", b"\x78\x9c": "zlib"}
 

@@ -19,8 +19,6 @@ from edgewater.errors import DecodeError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from stream_jobs.mappings.decoding.payloads import DEPTH_MAX, parse_payload, to_json_float
 
-__all__ = ["parse_cbor", "parse_json_in_string", "parse_msgpack"]
-
 _UNSUPPORTED = b""
 _BIGNUM_BYTES_MAX = 32
 _SENML_LABELS = {

@@ -15,14 +15,6 @@ from typing import Any
 from edgewater.errors import DecodeError, quote_value
 from stream_jobs.mappings.decoding.payloads import decode_text
 
-__all__ = [
-    "PRECISIONS_NS",
-    "BadLineError",
-    "parse_line_protocol",
-    "parse_point",
-    "split_lines",
-]
-
 PRECISIONS_NS = {
     "ns": 1,
     "n": 1,

@@ -12,8 +12,6 @@ from .delimited_text import parse_delimited_text
 from .documents import parse_cbor, parse_json_in_string, parse_msgpack
 from .line_protocol import parse_line_protocol
 
-__all__ = ["FORMATS", "PARSERS"]
-
 PARSERS: Map[str, Callable[[bytes], Any]] = {
     "json": parse_payload,
     "json-in-string": parse_json_in_string,

@@ -25,8 +25,6 @@ from stream_jobs.mappings.decoding.payloads import DEPTH_MAX, check_payload_size
 from .sparkplug_protobuf import decode_name, has_ambiguous_sign, parse_sparkplug, read_value
 from .sparkplug_sequence import NodeSequence
 
-__all__ = ["ONLINE_METRIC", "MissingBirthError", "SparkplugNodes"]
-
 ONLINE_METRIC = "sparkplug/online"
 STATE_BYTES_MAX = 128 * MIB
 REBIRTH_INTERVAL_S = (5.0, 3600.0)

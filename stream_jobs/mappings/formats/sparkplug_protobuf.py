@@ -14,8 +14,6 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.reading_values import shorten_float32
 from stream_jobs.mappings.decoding.payloads import to_json_float
 
-__all__ = ["decode_name", "encode_rebirth_request", "has_ambiguous_sign", "parse_sparkplug", "read_value"]
-
 
 def _declare_values(first: int) -> str:
     kinds = ("uint32 int", "uint64 long", "float float", "double double", "bool boolean", "bytes string")

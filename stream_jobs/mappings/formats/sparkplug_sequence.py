@@ -6,8 +6,6 @@ message of one device may overtake that of another.
 
 from __future__ import annotations
 
-__all__ = ["NodeSequence"]
-
 OVERTAKING_MAX = 16
 """A message is lost once this many later ones have been sent."""
 _SEQ_COUNT = 256

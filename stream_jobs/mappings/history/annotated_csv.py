@@ -24,8 +24,6 @@ from stream_jobs.mappings.decoding.payloads import to_json_float
 
 from .messages import Message
 
-__all__ = ["is_annotated_header", "read_annotated_csv"]
-
 _ANNOTATIONS = ("#group", "#datatype", "#default")
 _OWN_COLUMNS = ("", "result", "table", "_start", "_stop", "_time", "_measurement", "_field")
 

@@ -24,8 +24,6 @@ from stream_jobs.mappings.decoding.decoded_items import DecodedItem
 from stream_jobs.mappings.decoding.item_order import list_series_keys
 from stream_jobs.mappings.decoding.payload_times import DstTime, load_offsets
 
-__all__ = ["DecodedMessage", "RecordingTimes", "plan_local_times"]
-
 _TOPIC_STEP_MIN_US = 10 * 60_000_000
 """If a topic's times step back by less, its senders' clocks merely differ."""
 

@@ -26,8 +26,6 @@ from stream_jobs.mappings.settings import MappingSettings
 
 from .refusals import RefusedRequestError
 
-__all__ = ["HttpAccess"]
-
 TOKEN_CHARACTERS_MIN = 16
 _TOKEN_PARAMETERS = ("p", "token")
 """InfluxDB 1 has the password in `p`. `token` is for webhooks that cannot send a header."""

@@ -35,8 +35,6 @@ from .query_values import encode_query_values
 from .refusals import RefusedRequestError
 from .writes import Write, WriteQueue
 
-__all__ = ["HttpApp", "Receive", "Response"]
-
 BODY_PAUSE_S = 15.0
 BODY_TIMEOUT_S = 300.0
 PATH_CHARACTERS_MAX = 500

@@ -11,8 +11,6 @@ from edgewater.errors import quote_value
 
 from .refusals import RefusedRequestError
 
-__all__ = ["RequestBody"]
-
 _GZIP_WINDOW_BITS = 16 + zlib.MAX_WBITS
 
 

@@ -14,8 +14,6 @@ from edgewater.system.clock import Clock
 
 from .refusals import RefusedRequestError
 
-__all__ = ["RequestCounters"]
-
 _log = logging.getLogger(__name__)
 
 _REPORT_INTERVAL_S = 60.0

@@ -14,8 +14,6 @@ from typing import Any
 
 from .refusals import RefusedRequestError
 
-__all__ = ["PROBE_ROUTES", "VERSION", "DatabaseCatalog", "answer_probe"]
-
 VERSION = "1.8-edgewater"
 PROBE_ROUTES = ("ping", "health", "ready")
 DATABASES_MAX = 100

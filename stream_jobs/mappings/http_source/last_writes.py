@@ -16,8 +16,6 @@ from typing import NamedTuple
 
 from edgewater.limits import MIB
 
-__all__ = ["LINES_MAX", "REMEMBERED_S", "Comparison", "LastWrites", "NumberedLine"]
-
 REMEMBERED_S = 3600.0
 LINES_MAX = 250_000
 """This many take about 35 MB."""

@@ -8,8 +8,6 @@ import socket
 
 from stream_jobs.cluster.hosts import get_cluster
 
-__all__ = ["choose_listen_host"]
-
 _log = logging.getLogger(__name__)
 
 

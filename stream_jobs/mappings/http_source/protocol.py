@@ -23,8 +23,6 @@ from edgewater.limits import KIB
 
 from .refusals import RefusedRequestError
 
-__all__ = ["BoundedProtocol"]
-
 HEAD_BYTES_MAX = 16 * KIB
 PIPELINED_BYTES_MAX = 64 * KIB
 _HEAD_END = re.compile(rb"\n\r?\n")

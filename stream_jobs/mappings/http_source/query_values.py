@@ -14,8 +14,6 @@ from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import decode_text, parse_payload
 from stream_jobs.mappings.definition.rules import Mapping
 
-__all__ = ["encode_query_values", "is_query_ignored", "merge_query_values", "reads_query_values"]
-
 _CREDENTIAL_NAME = re.compile(
     r"token|passw|passkey|secret|signature|api[-_]?key|authorization|^(auth|key|pass|pwd|sig)$", re.IGNORECASE
 )

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from edgewater.errors import RejectError
 
-__all__ = ["RefusedRequestError"]
-
 
 class RefusedRequestError(RejectError):
     """The request gets this HTTP status. The message goes to the client and to the service's status."""

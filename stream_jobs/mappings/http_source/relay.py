@@ -21,8 +21,6 @@ from edgewater.system.network.listen_addresses import format_host_port
 
 from .access import HttpAccess
 
-__all__ = ["ConnectionRelay"]
-
 _log = logging.getLogger(__name__)
 
 RELAYED_MAX = 256

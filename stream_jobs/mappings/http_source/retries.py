@@ -30,8 +30,6 @@ from stream_jobs.mappings.definition.rules import Mapping
 from .last_writes import LINES_MAX, REMEMBERED_S, LastWrites, NumberedLine
 from .writes import Write
 
-__all__ = ["RetryMemory"]
-
 WRITES_MAX = 10_000
 _TIMESTAMP = re.compile(rb"-?\d+")
 

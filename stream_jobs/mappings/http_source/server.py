@@ -25,8 +25,6 @@ from .protocol import BoundedProtocol
 from .refusals import RefusedRequestError
 from .relay import ConnectionRelay
 
-__all__ = ["HttpServer"]
-
 _log = logging.getLogger(__name__)
 
 KEPT_CONNECTIONS_MAX = 256

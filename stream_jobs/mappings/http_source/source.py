@@ -38,8 +38,6 @@ from .relay import ConnectionRelay
 from .retries import RetryMemory
 from .writes import Write, WriteQueue
 
-__all__ = ["HttpSource"]
-
 _log = logging.getLogger(__name__)
 
 TURN_BYTES = 64 * KIB

@@ -20,8 +20,6 @@ from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 
 from .refusals import RefusedRequestError
 
-__all__ = ["Write", "WriteQueue"]
-
 RESERVED_BYTES = MIB
 _WRITE_BYTES = 2000
 """The approximate memory that a write takes in addition to its body."""

@@ -24,8 +24,6 @@ from edgewater.protocol.names import epoch_created_s, new_epoch
 from stream_jobs.mappings.writing.collector import BatchNumbering
 from stream_jobs.mappings.writing.mapped_batch import MappedBatch
 
-__all__ = ["VERSION_BATCH_PER_DEVICE", "ChunkPlan", "SingleSessionNumbering", "compute_chunk_digest"]
-
 _VERSION = 2
 VERSION_BATCH_PER_DEVICE = 1
 """The plan version in which each device had its own batches."""

@@ -13,8 +13,6 @@ from edgewater.protocol.reading_values import looks_like_id
 from stream_jobs.mappings.decoding.json_fast_path import ConvertedString
 from stream_jobs.mappings.decoding.reading_collector import TopicRoute
 
-__all__ = ["EarlierTopicRoute"]
-
 _INFINITY = re.compile(r"[+-]?inf(inity)?", re.IGNORECASE)
 _PLAIN_NUMBER = re.compile(r"[0-9eE.+-]+")
 _EXACT_INTEGER_MAX = 1 << 53

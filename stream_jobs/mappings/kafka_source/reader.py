@@ -51,8 +51,6 @@ from .checkpoints import VERSION_BATCH_PER_DEVICE, ChunkPlan, SingleSessionNumbe
 from .earlier_spellings import EarlierTopicRoute
 from .tied_times import TiedTimes, find_lookback_start
 
-__all__ = ["KafkaMapping"]
-
 _log = logging.getLogger(__name__)
 
 CHUNK_BYTES_MAX = 4 * MIB

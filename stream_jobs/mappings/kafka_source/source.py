@@ -10,8 +10,6 @@ from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 
 from .reader import KafkaMapping
 
-__all__ = ["KafkaSource"]
-
 
 class KafkaSource(MappingSource):
     def __init__(self, context: SourceContext) -> None:

@@ -15,8 +15,6 @@ from collections.abc import Sequence
 
 from stream_jobs.kafka_client import TopicRecord
 
-__all__ = ["TiedTimes", "find_lookback_start"]
-
 BLOCK_RECORDS = 1000
 _DELAY_US_MAX = 999
 

@@ -46,8 +46,6 @@ from .time_fields import is_time, is_time_name
 from .topic_levels import ends_with_quantity
 from .tracing import Row, Trace, Tracer, Use, decode_samples
 
-__all__ = ["check_mappings", "explain_unwanted"]
-
 _ENCODED = "encoded as hexadecimal, base64 or bytes"
 _IDENTIFIER = "an identifier"
 _SHOWN_FIELDS = 200

@@ -12,8 +12,6 @@ from .samples import Finding, Keys, Sample, SampledMessage, list_some
 from .tables import parse_table
 from .tracing import decode_samples
 
-__all__ = ["check_clocks"]
-
 _OFFSET_MAX_US = 120_000_000
 _OTHER_ZONE = "Asia/Tokyo"
 _REPEATING_PRESETS = ("zigbee2mqtt", "zwave")

@@ -29,8 +29,6 @@ from .topic_levels import (
 )
 from .tracing import decode_samples
 
-__all__ = ["check_devices"]
-
 _SHOWN_DEVICES = 6
 _CHANGING = re.compile(r"\d\d?:\d\d(:\d\d)?|\d{4}-\d\d-\d\d.*|1\d{9}(\d{3})?|-?\d+[.;,]\d+|[0-9a-f]{8}-[0-9a-f-]{27}")
 """Levels that look like a time, a position or the identifier of a message."""

@@ -29,8 +29,6 @@ from .topic_levels import (
     rate_level,
 )
 
-__all__ = ["Draft", "draft_mappings"]
-
 _BOOLEAN_WORDS = (("online", "offline"), ("open", "closed"))
 """Pairs of strings that stand for 1 and 0."""
 _HOST_TAGS = ("device", "device_id", "host", "sensor_id", "node", "station")

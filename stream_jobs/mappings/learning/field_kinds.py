@@ -13,30 +13,6 @@ from stream_jobs.mappings.decoding.units import split_unit
 
 from .samples import LeafPath
 
-__all__ = [
-    "NOUN_RANK",
-    "PART_RANK",
-    "find_unit",
-    "is_annotation",
-    "is_bad_quality",
-    "is_encoded",
-    "is_hardware_id",
-    "is_identifier",
-    "is_label",
-    "is_measurement",
-    "is_number",
-    "is_origin_time",
-    "is_payload_field",
-    "is_radio_detail",
-    "is_reception",
-    "is_sequence_number",
-    "is_state",
-    "is_value_field",
-    "last_key",
-    "rank_device_field",
-    "split_words",
-]
-
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W\x00-\x7f]+")
 _THING = f"{DEVICE_NOUNS}|dev"
 _ID = "id|uid|uuid|guid|eui|mac|serial|serialnumber|sn|no|nr|number|addr|address|name|code|identifier|key"

@@ -11,8 +11,6 @@ from stream_jobs.mappings.definition.presets import ESPHOME_COMPONENTS
 from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from stream_jobs.mappings.vendors.senml import is_senml
 
-__all__ = ["detect_preset", "list_device_branches"]
-
 
 def _has_fields(value: object, *names: str) -> bool:
     return isinstance(value, dict) and all(name in value for name in names)

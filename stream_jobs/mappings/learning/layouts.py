@@ -28,8 +28,6 @@ from .records import Record, RecordSet, is_measured
 from .samples import Finding, Keys, LeafPath
 from .time_fields import choose_time, is_time
 
-__all__ = ["Layout", "guess_layout"]
-
 _NAMED_THINGS = "tag|metric|point|variable|signal|display|browse|parameter|property|item|register|resource"
 _NAME_FIELDS = tuple(
     map(

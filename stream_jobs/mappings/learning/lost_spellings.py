@@ -12,8 +12,6 @@ from stream_jobs.mappings.formats.delimited_text import is_decimal
 from .samples import Finding
 from .tracing import Trace
 
-__all__ = ["check_spellings"]
-
 _SHOWN_READINGS_MAX = 200
 
 

@@ -19,8 +19,6 @@ from stream_jobs.mqtt_client.packets import Publish
 from .recorded_messages import parse_recording
 from .samples import SampledMessage
 
-__all__ = ["MessageSample", "sample_broker", "sample_file"]
-
 MESSAGES_PER_TOPIC_MIN = 10
 MESSAGES_PER_TOPIC_MAX = 100
 TOPICS_MAX = 5000

@@ -16,8 +16,6 @@ from .time_fields import has_no_zone, is_other_moment, is_time
 from .topic_levels import ends_with_quantity
 from .tracing import Trace
 
-__all__ = ["check_compact_dates", "check_modifiers", "check_stated_zone", "check_times_in_names", "find_device_numbers"]
-
 _ZONE_FIELD = re.compile(r"tz|tz(name|id|offset)|timezone(name|id|offset)?|(utc|gmt)offset")
 _OFFSET = re.compile(r"[+-]\d\d:?\d\d")
 _UTC = re.compile(r"(Etc/)?(UTC|GMT)|Z|[+-]?0+(:00)?", re.IGNORECASE)

@@ -28,8 +28,6 @@ from .samples import Finding, Keys, LeafPath, format_path, list_some
 from .time_fields import has_no_zone, is_other_moment, is_time, suggests_time
 from .tracing import Row, Trace
 
-__all__ = ["check_stored_values", "check_times", "format_time", "list_field_names"]
-
 _DAY_US = 86_400_000_000
 _PAST_MAX_US = 15 * 365 * _DAY_US
 _FUTURE_MAX_US = 365 * _DAY_US

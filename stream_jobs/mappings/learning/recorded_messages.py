@@ -18,8 +18,6 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 
 from .samples import SampledMessage
 
-__all__ = ["parse_hex", "parse_recorded_message", "parse_recording"]
-
 _CONTINUED_LINES_MAX = 5000
 _LINE_PROTOCOL = re.compile(rb"(?:\\ |[^\s\"{\[])+ (?:\\ |[^\s=,\"{\[])+=\S.*")
 _DOCUMENT = re.compile(rb'([^"={\[]*?) ([{\[].*|".*")', re.DOTALL)

@@ -13,8 +13,6 @@ from .field_kinds import is_encoded, is_hardware_id, is_label, is_measurement, i
 from .samples import LeafPath, Sample, format_path, list_leaves
 from .time_fields import is_time, is_time_name
 
-__all__ = ["Record", "RecordSet", "find_record_sets", "is_measured"]
-
 _NESTING_MAX = 4
 
 Fields = dict[str, tuple[LeafPath, Any]]

@@ -17,8 +17,6 @@ from .tables import is_written, parse_table
 from .topic_levels import format_levels, is_generic
 from .tracing import Row, Tracer, decode_samples
 
-__all__ = ["correct_draft", "review_draft", "separate_topics"]
-
 _ANSWERS_MAX = 3
 
 

@@ -9,19 +9,6 @@ from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import DEPTH_MAX
 from stream_jobs.mappings.formats.parsers import PARSERS
 
-__all__ = [
-    "Finding",
-    "Keys",
-    "LeafPath",
-    "Sample",
-    "SampledMessage",
-    "format_path",
-    "list_leaves",
-    "list_some",
-    "parse_sample",
-]
-
-
 Keys = dict[str, Any]
 """The keys of a [[mappings]] table."""
 

@@ -22,8 +22,6 @@ from .statestream import find_statestreams
 from .tables import parse_table
 from .tracing import decode_samples
 
-__all__ = ["SortedTopics", "System"]
-
 _NOT_FROM_A_DEVICE = re.compile(
     r"homeassistant/(status|.*/config)|tasmota/discovery/.*|esphome/(discover|ping)(/.*)?"
     r"|cmnd/.*|.*/(set|get|cmd|command)"

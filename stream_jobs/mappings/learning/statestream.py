@@ -9,8 +9,6 @@ from stream_jobs.mappings.definition.presets import ESPHOME_COMPONENTS
 
 from .samples import Keys
 
-__all__ = ["find_statestreams", "make_statestream_keys"]
-
 _OWN_DOMAINS = (
     "automation",
     "device_tracker",

@@ -16,8 +16,6 @@ from .statestream import make_statestream_keys
 from .tables import parse_table
 from .tracing import decode_samples
 
-__all__ = ["draft_statestream", "draft_system"]
-
 _REBIRTH_NOTE = (
     "the mapping may publish a Rebirth command to a node whose aliases it does not know; "
     "with `rebirth = false`, such messages are dead letters until the node's next birth"

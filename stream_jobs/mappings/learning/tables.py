@@ -9,8 +9,6 @@ from stream_jobs.mappings.definition.rules import Mapping
 
 from .samples import Keys
 
-__all__ = ["format_comment", "format_key", "format_table", "format_toml_string", "is_written", "parse_table"]
-
 
 def format_toml_string(text: str) -> str:
     """Quote `text` as a TOML string, escaping control characters so that it is safe to print to a terminal."""

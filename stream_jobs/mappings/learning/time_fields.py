@@ -13,15 +13,6 @@ from stream_jobs.mappings.decoding.time_formats import CLOCK_PATTERN, list_time_
 from .field_kinds import is_origin_time, last_key, split_words
 from .samples import Finding, Keys, LeafPath
 
-__all__ = [
-    "choose_time",
-    "has_no_zone",
-    "is_other_moment",
-    "is_time",
-    "is_time_name",
-    "suggests_time",
-]
-
 _TIME_NAMES = re.compile(
     r"(source|measurement|sample|device|event|reading|unix|epoch|utc)?(timestamp|datetime|time|ts|tst|epoch)"
     r"(utc|ms|s|us|ns|unix|iso|inseconds|millis)?|dateutc|(measured|observed|sampled|recorded)(at|on)?|zeit(stempel)?"

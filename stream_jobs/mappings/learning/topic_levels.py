@@ -14,20 +14,6 @@ from stream_jobs.mappings.definition.topic_patterns import topic_matches
 from .field_kinds import split_words
 from .samples import Keys
 
-__all__ = [
-    "LevelRoles",
-    "Likeness",
-    "build_filters",
-    "ends_with_quantity",
-    "find_repeated_things",
-    "format_levels",
-    "guess_levels",
-    "has_serial",
-    "is_generic",
-    "list_varying_levels",
-    "rate_level",
-]
-
 _GENERIC = re.compile(
     r"|\$.*|.*[=&].*|v\d|(binary_)?sensors?|analog|digital|state|status|values?|attributes?|attrs|telemetry|tele|stat"
     r"|measurements?|readings?|data|json|csv|txt|raw|out|events?|evt|up|uplink|rx|messages?|msg|updated?|shadow|accepted|delta"

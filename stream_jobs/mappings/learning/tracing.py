@@ -21,8 +21,6 @@ from stream_jobs.mappings.definition.rules import Mapping
 
 from .samples import LeafPath, Sample, list_leaves
 
-__all__ = ["Row", "Trace", "Tracer", "Use", "decode_samples"]
-
 WORK_MAX = 2_000_000
 
 

@@ -12,8 +12,6 @@ from stream_jobs.mappings.decoding.decoded_items import UniformItems
 from stream_jobs.presence.announcements import Announcement
 from stream_jobs.presence.tracker import PresenceTracker
 
-__all__ = ["LAST_SEEN_FIELD", "AvailabilityMessage", "DeviceActivity", "LastSeenTimes"]
-
 LAST_SEEN_FIELD = "last_seen"
 _DEVICES_MAX = 131_072
 

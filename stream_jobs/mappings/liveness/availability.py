@@ -5,17 +5,6 @@ from __future__ import annotations
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import parse_payload
 
-__all__ = [
-    "AVAILABILITY_PAYLOADS",
-    "BRIDGE_EVENT_TOPIC_END",
-    "BRIDGE_STATE_TOPIC_END",
-    "STATE_TOPIC_ENDS",
-    "is_availability_topic",
-    "read_announced_name",
-    "read_bridge_state",
-    "read_online_state",
-]
-
 AVAILABILITY_PAYLOADS = frozenset((b"online", b"offline", b"Online", b"Offline", b"ONLINE", b"OFFLINE"))
 _TOPIC_ENDS = ("/availability", "/LWT", "/lwt", "/will", "/online")
 STATE_TOPIC_ENDS = (*_TOPIC_ENDS, "/status")

@@ -19,8 +19,6 @@ from stream_jobs.mappings.decoding.payloads import parse_payload
 from .availability import read_online_state
 from .sent_readings import SentReading, SentReadings
 
-__all__ = ["OfflineValues"]
-
 _UNAVAILABLE = "unavailable"
 _OFFLINE_DEVICES_MAX = 131_072
 _CACHED_NAMES_MAX = 4096

@@ -22,8 +22,6 @@ from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.text.name_patterns import make_matcher
 
-__all__ = ["SentReading", "SentReadings"]
-
 READINGS_MAX = 100_000
 
 

@@ -28,8 +28,6 @@ from stream_jobs.mqtt_client.rule_markers import ALLOWED_TOPIC, DENIED_TOPIC, MA
 
 from .broker_session import BrokerSession
 
-__all__ = ["AccessChecks"]
-
 _log = logging.getLogger(__name__)
 _INTERVAL_S = 60.0
 _SHUT_OUT_INTERVAL_S = 5.0

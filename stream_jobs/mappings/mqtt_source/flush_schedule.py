@@ -23,8 +23,6 @@ from __future__ import annotations
 import math
 from collections import deque
 
-__all__ = ["FlushSchedule"]
-
 WINDOW_MESSAGES_MIN = 10
 DEFAULT_WINDOW_MESSAGES = 20
 DEFAULT_WINDOW_STOPS = 4

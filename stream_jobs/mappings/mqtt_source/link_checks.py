@@ -17,8 +17,6 @@ from stream_jobs.mqtt_client.connection import MqttConnection
 
 from .broker_session import BrokerSession
 
-__all__ = ["LinkChecks", "name_broker_link"]
-
 _KEEPALIVE_S = 4
 _RECONNECTS_MIN = 10
 _WINDOW_S = 60.0

@@ -18,8 +18,6 @@ from collections.abc import Sequence
 from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.mqtt_client.packets import PublishRun
 
-__all__ = ["PubackQueue"]
-
 
 class _PendingRun(PendingMessage):
     packet_ids: Sequence[int] = ()

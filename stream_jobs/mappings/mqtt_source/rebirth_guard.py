@@ -6,8 +6,6 @@ aliases of all nodes, and would cause the next request.
 
 from __future__ import annotations
 
-__all__ = ["RebirthGuard"]
-
 PROOF_S = 30.0
 """A request is known to do no harm if its connection lasts this much longer."""
 DISCONNECTS_MAX = 2

@@ -22,8 +22,6 @@ from stream_jobs.mqtt_client.packets import PublishRun
 from .broker_session import BrokerSession
 from .skipped_messages import SkippedMessages
 
-__all__ = ["RunCollector"]
-
 _RECEIPT_AHEAD_US_MAX = 10_000
 """If the last time of receipt is further ahead than a run can take it, the clock has been set back."""
 

@@ -22,8 +22,6 @@ from stream_jobs.service_alerts import DataLoss
 
 from .broker_session import BrokerSession
 
-__all__ = ["SkippedMessages"]
-
 _MIXED_TOPICS_MAX = 10_000
 
 

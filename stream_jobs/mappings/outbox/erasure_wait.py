@@ -21,8 +21,6 @@ from edgewater.system.clock import Clock, format_utc_minute
 from stream_jobs.mappings.erasure_notes import request_copy
 from stream_jobs.mappings.writing.log_writer import MappingLogWriter
 
-__all__ = ["ErasureWait"]
-
 _log = logging.getLogger(__name__)
 
 WAIT_S = 60.0

@@ -21,8 +21,6 @@ from edgewater.limits import KIB
 from edgewater.system.files.durable_folders import make_folder, sync_folder
 from edgewater.system.operating_system import drop_cached_pages, sync_file_data
 
-__all__ = ["OUTBOX_FILES", "PAGE_BYTES", "OutboxFiles"]
-
 OUTBOX_FILES = ("outbox-0", "outbox-1")
 VERSION = 1
 PAGE_BYTES = 4 * KIB

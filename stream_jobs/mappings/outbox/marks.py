@@ -16,8 +16,6 @@ from pathlib import Path
 from edgewater.system.files.durable_folders import sync_folder
 from stream_jobs.mappings.stack_journal import list_journals
 
-__all__ = ["JournalMarks"]
-
 _log = logging.getLogger(__name__)
 
 SPARE_MARKS = 16

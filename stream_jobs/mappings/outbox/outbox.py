@@ -29,8 +29,6 @@ from .files import PAGE_BYTES, OutboxFiles
 from .marks import JournalMarks
 from .records import OutboxRecord, SavedEntry, merge_chain
 
-__all__ = ["Outbox"]
-
 _log = logging.getLogger(__name__)
 
 RETRY_INTERVAL_S = 2.0

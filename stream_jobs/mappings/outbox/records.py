@@ -11,8 +11,6 @@ from stream_jobs.mappings.writing.append_queue import EncodedRecord, LogEntry
 from stream_jobs.mappings.writing.loss_detector import DurableBatch
 from stream_jobs.mappings.writing.mapped_batch import MappedBatch
 
-__all__ = ["OutboxRecord", "SavedEntry", "merge_chain"]
-
 
 class SavedEntry(msgspec.Struct, array_like=True, frozen=True):
     """The value of a log record. Only a dead letter has a `topic`."""

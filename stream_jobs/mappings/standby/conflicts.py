@@ -9,8 +9,6 @@ from edgewater.status.notices import Notice
 
 from .election import Claim, Offer
 
-__all__ = ["describe_namesakes"]
-
 
 def describe_namesakes(service: str, claim: Claim, others: Iterable[Offer]) -> list[Notice]:
     """Return at most one notice of each level about other services' mappings of this name that differ from it."""

@@ -20,8 +20,6 @@ from stream_jobs.mappings.subscription_record import SubscriptionRecord
 
 from .shared_owners import select_shared
 
-__all__ = ["Claim", "Election", "Offer", "elect_owners"]
-
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     """A mapping that a service can run. `sessions` has what the service knows of its session at each broker."""

@@ -28,8 +28,6 @@ from stream_jobs.mappings.settings import MappingSettings
 
 from .election import Election, Offer, elect_owners
 
-__all__ = ["MappingGroup"]
-
 _log = logging.getLogger(__name__)
 
 SESSION_TIMEOUT_S = 6.0

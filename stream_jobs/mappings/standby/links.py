@@ -6,8 +6,6 @@ import time
 
 from stream_jobs.cluster.digests import ELECTED_MAPPINGS, PROJECT_LINK, measure_project_link
 
-__all__ = ["SERVICE_LINKS", "MappingLinks"]
-
 _LOG = "the log"
 _MAIN_LOOP = "the main loop"
 SERVICE_LINKS = (_LOG, _MAIN_LOOP, PROJECT_LINK)

@@ -39,8 +39,6 @@ from .links import SERVICE_LINKS, MappingLinks
 from .shared_owners import SharedOwners
 from .source_ids import compute_source_ids, read_network_id
 
-__all__ = ["MappingOwnership"]
-
 _log = logging.getLogger(__name__)
 
 FIRST_OWNER_WAIT_S = 60.0

@@ -11,8 +11,6 @@ from collections.abc import Iterable
 
 from stream_jobs.mappings.decoding.device_owners import DeviceOwner, DeviceOwners
 
-__all__ = ["SharedOwners", "select_shared"]
-
 SHARED_MAX = 500
 INTERVAL_S = 10.0
 

@@ -20,8 +20,6 @@ from pathlib import Path
 from edgewater.system.network.listen_addresses import is_loopback
 from stream_jobs.mappings.definition.rules import Mapping
 
-__all__ = ["compute_source_ids", "read_network_id"]
-
 _TOKENS_MAX = 4
 _SALT = b"edgewater-mapping-source"
 """It is fixed, because the services share no secret and must get equal hashes."""

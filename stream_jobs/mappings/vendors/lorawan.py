@@ -16,8 +16,6 @@ from stream_jobs.mappings.decoding.payloads import find_field, parse_payload
 
 from .vendor_records import VendorRecord, require_object, require_objects
 
-__all__ = ["unpack_chirpstack", "unpack_things_network"]
-
 _STATUS_FIELDS = ("margin", "batteryLevel", "externalPowerSource")
 _UPLINK_FIELDS = ("object", "objectJSON", "data", "fPort")
 _BASE64_EUI = re.compile(r"[A-Za-z0-9+/]{11}=")

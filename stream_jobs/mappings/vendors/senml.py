@@ -17,8 +17,6 @@ from edgewater.errors import DecodeError, quote_value
 
 from .vendor_records import VendorRecord
 
-__all__ = ["is_senml", "unpack_senml"]
-
 _RELATIVE_BELOW_S = 1 << 28
 """RFC 8428, 4.5.3: a smaller time is relative to now."""
 _URN = re.compile(r"urn:dev:[a-z0-9]+:", re.IGNORECASE)

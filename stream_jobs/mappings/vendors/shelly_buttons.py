@@ -10,8 +10,6 @@ from typing import Any
 
 from stream_jobs.mappings.decoding.items import Item
 
-__all__ = ["list_gen1_presses", "list_gen2_presses"]
-
 _GEN2_PRESSES = ("btn_down", "btn_up", "single_push", "double_push", "triple_push", "long_push")
 
 

@@ -13,21 +13,6 @@ from stream_jobs.mappings.decoding.series_names import SeriesNaming
 
 from .vendor_records import VendorRecord, require_object, require_objects
 
-__all__ = [
-    "is_owntracks_waypoint",
-    "unpack_availability",
-    "unpack_cloudevents",
-    "unpack_homie",
-    "unpack_meshtastic",
-    "unpack_neuron",
-    "unpack_openmqttgateway",
-    "unpack_rtl_433",
-    "unpack_shelly_status",
-    "unpack_telegraf",
-    "unpack_thingsboard",
-    "unpack_zwave",
-]
-
 
 def unpack_availability(topic: str, value: Any, _received_us: int) -> list[Any]:
     """Unpack Shelly's DEVICE/online or ESPHome's DEVICE/status. Other payloads there belong to other systems."""

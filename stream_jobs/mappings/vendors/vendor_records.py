@@ -11,8 +11,6 @@ from stream_jobs.mappings.decoding.items import Item, split_items, to_places
 from stream_jobs.mappings.decoding.payloads import find_field
 from stream_jobs.mappings.definition.topic_patterns import NameTemplate
 
-__all__ = ["RECORD_NAME", "VendorRecord", "require_object", "require_objects", "split_record"]
-
 RECORD_NAME = NameTemplate("{field:name}")
 """The `reading` of a rule whose messages are records, unless the user has set another."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-__all__ = ["KeepAliveSchedule"]
-
 _INTERVAL_S = 25.0
 """One keep-alive may be lost without a gap."""
 _ALL_VALUES = b""

@@ -10,8 +10,6 @@ from edgewater.protocol.sharding import shard_of
 
 from .mapped_batch import MappedBatch, PendingMessage
 
-__all__ = ["AppendOutcome", "AppendQueue", "EncodedRecord", "LogEntry"]
-
 APPENDS_IN_FLIGHT_MAX = 500
 
 

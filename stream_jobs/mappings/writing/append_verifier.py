@@ -11,8 +11,6 @@ from collections.abc import Container
 
 from .append_queue import AppendOutcome
 
-__all__ = ["AppendVerifier"]
-
 
 class AppendVerifier:
     """The successful appends of one connection that wait for a proof, in the order of their acknowledgements."""

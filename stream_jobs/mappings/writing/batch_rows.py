@@ -30,8 +30,6 @@ from stream_jobs.mappings.decoding.column_values import ROW_COLUMNS_MAX, name_si
 from stream_jobs.mappings.decoding.decoded_items import ITEM_BYTES_MAX, ITEM_READINGS_MAX, DecodedItem, UniformItems
 from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
 
-__all__ = ["BatchColumns"]
-
 _FULL_BYTES = 128 * 1024
 assert _FULL_BYTES + ITEM_BYTES_MAX + ITEM_READINGS_MAX * 8 + 64 * 1024 < limits.BATCH_BYTES_MAX
 

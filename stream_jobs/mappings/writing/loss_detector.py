@@ -11,8 +11,6 @@ from stream_jobs.kafka_client import LogChangedError
 
 from .shard_placement import WatcherLogClient
 
-__all__ = ["DurableBatch", "LossDetector"]
-
 
 class DurableBatch(NamedTuple):
     offset: int

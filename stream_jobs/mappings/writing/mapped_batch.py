@@ -11,8 +11,6 @@ from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.columns import Column, build_column, dictionary_column
 
-__all__ = ["MESSAGE_BYTES", "MappedBatch", "PendingMessage"]
-
 MESSAGE_BYTES = 100
 """The approximate memory that an unacknowledged message takes in addition to its rows."""
 

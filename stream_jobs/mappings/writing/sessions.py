@@ -19,8 +19,6 @@ from edgewater.protocol.sharding import shard_of
 
 from .shard_placement import ShardPlacement
 
-__all__ = ["SharedProducerNames"]
-
 DEVICE_CACHE_SIZE = 200_000
 
 

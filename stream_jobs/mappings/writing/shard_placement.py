@@ -26,8 +26,6 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from stream_jobs.checkpoints.restore import restore_partition, try_decode_header
 from stream_jobs.kafka_client import LogChangedError, LogRecord
 
-__all__ = ["PlacementPoll", "PlacementWatcher", "ShardPlacement", "WatcherLogClient", "compute_placements"]
-
 POLL_RECORDS_MAX = 20_000
 """A poll reads at most this many records of a partition, because the appends of other shards may be waiting for it."""
 

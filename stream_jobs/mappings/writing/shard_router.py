@@ -10,8 +10,6 @@ from edgewater.protocol.sharding import shard_of
 from .append_queue import EncodedRecord, LogEntry
 from .shard_placement import ShardPlacement
 
-__all__ = ["ShardRouter"]
-
 STUCK_MOVE_ALERT_S = 60.0
 
 

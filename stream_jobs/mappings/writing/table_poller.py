@@ -13,8 +13,6 @@ from edgewater.system.clock import Clock
 
 from .shard_placement import PlacementPoll, PlacementWatcher, ShardPlacement, WatcherLogClient
 
-__all__ = ["Submit", "TablePoller"]
-
 TABLE_POLL_INTERVAL_S = 1.0
 APPENDING_POLL_INTERVAL_S = 10.0
 """The poll interval while appends succeed. Their offsets reveal a move, and their failure an outage."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from edgewater.text.units import format_duration
 
-__all__ = ["describe_assignment_wait"]
-
 REPORTED_AFTER_S = 30.0
 
 

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-__all__ = ["run_event_loop"]
-
 _CANCEL_TIMEOUT_S = 1.0
 
 T = TypeVar("T")

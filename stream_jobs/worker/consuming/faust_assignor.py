@@ -13,8 +13,6 @@ from stream_jobs.failover import LinkWatchdog, decode_report, select_able_member
 from stream_jobs.group_lake import GroupLake, find_refusals
 from stream_jobs.lake_probe import LakeProbe
 
-__all__ = ["FailoverAssignor"]
-
 _LINKS = "edgewater_links"
 _HAS_PARTNER = "edgewater_has_partner"
 _REFUSAL = "edgewater_refusal"

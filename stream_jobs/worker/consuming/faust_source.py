@@ -59,8 +59,6 @@ from .faust_assignor import FailoverAssignor
 from .group_offsets import GroupOffsets
 from .record_buffer import ConsumedRecord
 
-__all__ = ["FaustMember", "FaustSource", "RecordSink", "remove_pickle_codecs"]
-
 FETCH_BYTES_MAX = 4 * limits.MIB
 _COMMIT_INTERVAL_S = 2.0
 _REQUEST_TIMEOUT_S = 90.0

@@ -9,8 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-__all__ = ["GroupOffsets"]
-
 LAG_S_MAX = 30.0
 LAG_RECORDS_MAX = 500
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 import time
 
-__all__ = ["quiet_library_loggers"]
-
 _LIBRARIES = ("aiokafka", "asyncio", "faust", "kafka", "mode", "stream_jobs.worker.consuming.faust_source")
 LIBRARY_INTERVAL_S = 10.0
 

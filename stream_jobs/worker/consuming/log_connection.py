@@ -11,8 +11,6 @@ from stream_jobs.worker.settings import WorkerSettings
 if TYPE_CHECKING:
     from stream_jobs.kafka_client import LogClient
 
-__all__ = ["check_group", "check_topics", "connect_to_log"]
-
 
 def connect_to_log(settings: WorkerSettings) -> LogClient:
     from stream_jobs.kafka_client import LogClient

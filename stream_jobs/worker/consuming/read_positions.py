@@ -13,8 +13,6 @@ from edgewater.system.clock import Clock
 
 from .record_buffer import ConsumedRecord, RecordBuffer
 
-__all__ = ["ReadPositions", "RecordSource"]
-
 SEEKS_MAX = 3
 _SEEK_INTERVAL_S = 1.0
 

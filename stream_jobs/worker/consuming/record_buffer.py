@@ -20,8 +20,6 @@ import msgspec
 from edgewater import limits
 from edgewater.protocol.wire import declared_body_bytes
 
-__all__ = ["ConsumedRecord", "OfferResult", "RecordBuffer"]
-
 _RECORD_OVERHEAD_BYTES = 200
 """The memory that a record needs besides its message. Counting it also bounds a flood of tiny messages."""
 

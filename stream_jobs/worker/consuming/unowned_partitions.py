@@ -18,8 +18,6 @@ from collections.abc import Callable
 
 from edgewater.errors import RetryError, StopError
 
-__all__ = ["watch_unowned_partitions"]
-
 _log = logging.getLogger("edgewater.worker")
 
 

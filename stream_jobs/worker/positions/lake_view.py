@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Protocol
 
-__all__ = ["LakeView"]
-
 
 class LakeView(Protocol):
     """The methods of the lake's commit interface (`lake.commits`) that the worker needs."""

@@ -21,8 +21,6 @@ from stream_jobs.worker.rows.decoding import SkippedRows
 from .lake_view import LakeView
 from .resume_position import CommittedPosition, PartitionLogInfo, choose_resume_offset
 
-__all__ = ["LogBreak", "UnknownGapRecorder", "describe_damaged_batches", "describe_lost_batches", "find_log_break"]
-
 _LAST_BREAK = "skipped/last_break"
 """The position that has, for each partition, the identity of the last break that was recorded."""
 _RANGES_SHOWN = 3

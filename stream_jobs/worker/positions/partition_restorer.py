@@ -32,8 +32,6 @@ from .resume_position import (
 from .step_catch_up import StepCatchUp
 from .upgrade_offsets import build_upgrade_updates, find_jobs_ahead, list_old_positions
 
-__all__ = ["PartitionRestorer"]
-
 T = TypeVar("T")
 
 _RESTORE_ATTEMPTS_MAX = 3

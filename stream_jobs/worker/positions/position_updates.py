@@ -9,8 +9,6 @@ from edgewater.limits import KIB
 
 from .resume_position import AssignedPartition
 
-__all__ = ["build_position_updates"]
-
 DELTA_THRESHOLD_BYTES = 16 * KIB
 """A deduplication state below this size is always stored in full, inside the commit record."""
 DELTAS_FRACTION_MAX = 1.0

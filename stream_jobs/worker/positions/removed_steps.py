@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from .lake_view import LakeView
     from .resume_position import LogView
 
-__all__ = ["has_steps", "list_jobs_without_steps", "record_removed_steps"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _ATTEMPTS_MAX = 10

@@ -26,19 +26,6 @@ from edgewater.text.plurals import count_of
 from stream_jobs.checkpoints.restore import find_valid_checkpoint, read_checkpoints, try_decode_header
 from stream_jobs.service_alerts import DataLoss
 
-__all__ = [
-    "AssignedPartition",
-    "BridgeCheckpointState",
-    "CommittedPosition",
-    "LogView",
-    "PartitionLogInfo",
-    "choose_resume_offset",
-    "fetch_partition_info",
-    "read_bridge_checkpoint",
-    "rebuild_lost_state",
-    "restore_assigned_partition",
-]
-
 
 class BridgeCheckpointState(NamedTuple):
     """The bridges' view of a partition whose oldest records have been deleted.

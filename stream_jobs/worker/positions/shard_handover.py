@@ -30,8 +30,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 
 from .resume_position import AssignedPartition, CommittedPosition, LogView, choose_resume_offset, fetch_partition_info
 
-__all__ = ["HandoverTracker", "PendingHandover", "parse_in_marker"]
-
 _IN_KIND = bytes((Kind.IN,))
 
 

@@ -50,8 +50,6 @@ from .resume_position import (
     restore_assigned_partition,
 )
 
-__all__ = ["GapPart", "StepCatchUp"]
-
 PART_BYTES_MAX = 8 * MIB
 NOTICE_US = 24 * 3600 * 1_000_000
 """How long the status shows rows that a step has missed. `jobs list` keeps showing them."""

@@ -23,8 +23,6 @@ from stream_jobs.jobs.job import DEFAULT_JOB
 
 from .resume_position import AssignedPartition
 
-__all__ = ["Positions", "build_upgrade_updates", "find_jobs_ahead", "list_old_positions", "list_skipping_jobs"]
-
 Positions = Mapping[tuple[str, int], Any]
 """The lake's positions, by job and partition."""
 

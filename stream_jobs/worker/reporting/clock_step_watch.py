@@ -21,8 +21,6 @@ from .clock_steps import ClockStep, ClockSteps
 if TYPE_CHECKING:
     from lake.commits import Commits
 
-__all__ = ["ClockStepWatch"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 2.0

@@ -24,8 +24,6 @@ from edgewater.system.wall_clock.sync_check import LAG_MIN_US, is_clock_set
 from edgewater.system.wall_clock.system_clock import DeviceClocks, is_time_sure
 from edgewater.text.units import format_duration
 
-__all__ = ["ClockStep", "ClockSteps"]
-
 _log = logging.getLogger("edgewater.worker")
 
 STEPS_MAX = 16

@@ -9,8 +9,6 @@ from lake.derived.pinned_columns import read_pins
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.snapshots.wide_view import WIDE, apply_pins
 
-__all__ = ["list_column_conflicts"]
-
 
 def list_column_conflicts(snapshot: InternalSnapshot) -> list[Notice]:
     """Return a note for each of the first WARNINGS_MAX contested names."""

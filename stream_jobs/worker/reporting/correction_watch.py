@@ -19,8 +19,6 @@ from lake.devices.late_rows import LateRows, count_late_rows
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.user_transactions.minute_rollup import read_readings_cutoff
 
-__all__ = ["CorrectionWatch"]
-
 WATCH_AGE_MAX = timedelta(days=30)
 WARNING_AGE_MAX = timedelta(days=7)
 """The warning ends this long after the last late row, which may have been right as it was."""

@@ -20,8 +20,6 @@ from lake.commits import Commits
 from lake.dead_letters.search import MAPPING_SQL, summarize_reason
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
-__all__ = ["DeadLetterCounter"]
-
 _log = logging.getLogger("edgewater.worker")
 
 _FOLDER_INTERVAL_S = 2.0

@@ -20,8 +20,6 @@ from edgewater.text.plurals import count_of, format_days
 from lake.compaction.retention_policy import find_time_column
 from lake.tables.schema import columns_from_schema
 
-__all__ = ["ExpiredRowMonitor"]
-
 ALERTED_DEVICES_MAX = 1000
 _DEVICES_PER_ALERT = 3
 

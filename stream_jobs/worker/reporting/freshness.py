@@ -17,8 +17,6 @@ import pyarrow.compute as pc
 
 from edgewater.status.jobs import FreshnessEntry
 
-__all__ = ["FreshnessTracker"]
-
 WINDOW_TRANSACTIONS = 64
 WINDOW_S = 30.0
 

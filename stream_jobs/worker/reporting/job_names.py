@@ -14,14 +14,6 @@ from lake.names.watch import NameWatch
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
 
-__all__ = [
-    "JobNameWatch",
-    "list_batch_step_inputs",
-    "list_declared_tables",
-    "list_job_query_references",
-    "list_step_inputs",
-]
-
 
 def list_job_query_references(job: str, queries: Iterable[str]) -> list[Reference]:
     """Return the names in the queries of the job called `job`."""

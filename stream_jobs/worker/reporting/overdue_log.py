@@ -9,8 +9,6 @@ from edgewater.status.notices import Notice
 from lake.tables.row_regions import format_time
 from stream_jobs.jobs.job import DEFAULT_JOB
 
-__all__ = ["LogHolder", "describe_overdue_log"]
-
 
 class LogHolder(NamedTuple):
     """Something that still needs old records. `name` is a job's id or a group's name."""

@@ -34,8 +34,6 @@ from lake.views.floods import FloodWatch
 from .column_conflicts import list_column_conflicts
 from .correction_watch import CorrectionWatch
 
-__all__ = ["ViewWatch"]
-
 _log = logging.getLogger("edgewater.worker")
 
 INTERVAL_S = 5.0

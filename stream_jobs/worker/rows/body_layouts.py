@@ -24,8 +24,6 @@ from edgewater.limits import KIB
 from edgewater.protocol.wire import CHILDREN_VERSION, Header, locate_fixed_width_values
 from stream_jobs.jobs.arrow_columns import DecodedBatch
 
-__all__ = ["BodyLayouts"]
-
 BODY_BYTES_MAX = 2 * KIB
 LAYOUTS_MAX = 1024
 

@@ -15,8 +15,6 @@ from lake.devices.tombstones import Tombstones
 from .decoding import RejectedRecord
 from .erased_devices import is_erased
 
-__all__ = ["file_under_children"]
-
 
 def file_under_children(letters: Iterable[RejectedRecord], tombstones: Tombstones) -> Iterator[RejectedRecord]:
     """Yield `letters`, with each batch of children split by child, and without the children that were erased."""

@@ -17,8 +17,6 @@ from lake.tables import schema
 
 from .decoding import RejectedRecord, SkippedRows
 
-__all__ = ["DEAD_LETTERS", "SKIPPED", "build_dead_letter_rows", "build_skipped_rows"]
-
 DEAD_LETTERS = "dead_letters"
 SKIPPED = "skipped"
 

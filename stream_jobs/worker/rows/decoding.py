@@ -43,17 +43,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from .body_layouts import BodyLayouts
 from .repeated_texts import measure_repeated_texts
 
-__all__ = [
-    "AcceptedRecord",
-    "BatchGroup",
-    "DecodeResult",
-    "DeduplicationResult",
-    "RejectedRecord",
-    "SkippedRows",
-    "decode_accepted",
-    "deduplicate",
-]
-
 _REASON_CHARACTERS_MAX = 1000
 # Looking up the member of an enum is too slow for code that runs for every record.
 _ACCEPTED = Outcome.ACCEPTED

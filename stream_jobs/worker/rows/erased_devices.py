@@ -22,8 +22,6 @@ from stream_jobs.jobs.arrow_columns import DecodedBatch
 
 from .decoding import AcceptedRecord, DeduplicationResult, RejectedRecord
 
-__all__ = ["drop_erased_records", "drop_erased_rows", "is_erased"]
-
 
 def is_erased(tombstones: Tombstones, device: str, received_at_us: int) -> bool:
     return device in tombstones and received_at_us <= tombstones[device]

@@ -10,8 +10,6 @@ from stream_jobs.jobs.arrow_columns import DecodedBatch
 
 from .decoding import BatchGroup, RejectedRecord, reject_record
 
-__all__ = ["JobsAhead", "make_letters_for_jobs_ahead"]
-
 JobsAhead = Mapping[int, Mapping[str, int]]
 """For each partition, the upgrade offsets that the default job has not reached, by job."""
 _NEW_TYPES = frozenset(("bytes", *ARRAY_TYPECODES))

@@ -19,8 +19,6 @@ from edgewater.protocol.wire import Kind, parse_message_header
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.work_size import WorkSize
 
-__all__ = ["MicroBatchSize", "StreamWork"]
-
 
 @dataclass(slots=True)
 class StreamWork:

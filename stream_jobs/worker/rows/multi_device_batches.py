@@ -15,9 +15,6 @@ from edgewater.protocol.columns import build_column
 from edgewater.protocol.wire import decode_columns, decode_header, encode_batch, encode_columns
 from stream_jobs.jobs.arrow_columns import DecodedBatch, StreamColumns, build_batch, match_declared_columns
 
-__all__ = ["split_by_device"]
-
-
 _DevicePart = tuple[str, DecodedBatch, bytes]
 """A device, the batch with its rows, and that batch's message."""
 

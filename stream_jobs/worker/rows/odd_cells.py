@@ -20,8 +20,6 @@ from edgewater.system.clock import Clock
 from edgewater.text.plurals import count_of
 from stream_jobs.jobs.append_buffer import Rows
 
-__all__ = ["OddCellMonitor", "OddCells", "find_odd_cells"]
-
 WARNING_S = 3600.0
 DEVICES_MAX = 3
 

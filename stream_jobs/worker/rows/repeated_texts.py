@@ -16,8 +16,6 @@ from edgewater.limits import MIB
 from edgewater.protocol.columns import Column
 from stream_jobs.jobs.arrow_columns import DecodedBatch
 
-__all__ = ["BATCH_TEXT_BYTES_MAX", "MICRO_BATCH_TEXT_BYTES_MAX", "measure_repeated_texts"]
-
 BATCH_TEXT_BYTES_MAX = 64 * MIB
 MICRO_BATCH_TEXT_BYTES_MAX = 256 * MIB
 _GROWTH_MAX = 8

@@ -25,8 +25,6 @@ from stream_jobs.worker.positions.position_updates import build_position_updates
 from stream_jobs.worker.positions.resume_position import AssignedPartition
 from stream_jobs.worker.rows.micro_batch import PhaseTimer
 
-__all__ = ["AbandonedError", "commit_micro_batch", "retry_until_aborted"]
-
 RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 5.0
 

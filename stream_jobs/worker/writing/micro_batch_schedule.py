@@ -17,8 +17,6 @@ from stream_jobs.worker.settings import WorkerSettings
 from .open_transaction import LOW_TRAFFIC_BYTES
 from .threshold_watch import ThresholdWatch
 
-__all__ = ["MicroBatchSchedule"]
-
 _TIMER_TOLERANCE_S = 0.001
 """A deadline this close counts as reached. The event loop does not sleep for tiny durations and would spin forever."""
 

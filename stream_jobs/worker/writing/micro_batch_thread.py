@@ -11,8 +11,6 @@ from edgewater.status.health import process_health
 
 from .micro_batch_commit import AbandonedError
 
-__all__ = ["MicroBatchThread"]
-
 T = TypeVar("T")
 
 

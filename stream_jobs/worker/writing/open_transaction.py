@@ -19,8 +19,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions.resume_position import AssignedPartition
 from stream_jobs.worker.rows.micro_batch import MicroBatchResult
 
-__all__ = ["LOW_TRAFFIC_BYTES", "OpenTransaction"]
-
 LOW_TRAFFIC_BYTES = 64 * KIB
 
 

@@ -21,8 +21,6 @@ from stream_jobs.worker.positions.lake_view import LakeView
 from stream_jobs.worker.reporting.freshness import WINDOW_TRANSACTIONS, FreshnessTracker
 from stream_jobs.worker.rows.micro_batch import PhaseTimer
 
-__all__ = ["TransactionPublisher"]
-
 _log = logging.getLogger("edgewater.worker")
 
 

@@ -33,8 +33,6 @@ from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.file_versions import FileVersion, file_version
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 
-__all__ = ["ReadingThresholds", "ThresholdWatch", "name_column", "write_thresholds"]
-
 _log = logging.getLogger("edgewater.worker")
 
 SERIES_MAX = 20_000

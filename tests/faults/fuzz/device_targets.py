@@ -29,8 +29,6 @@ from stream_jobs.worker.rows.decoding import DeduplicationResult, deduplicate
 from .engine import Target
 from .known import MAPPINGS, PACKED, assert_safe_for_terminal
 
-__all__ = ["TARGETS"]
-
 _RECEIVED_US = 1_790_000_000_000_000
 _FIXED_BYTES = 60
 

@@ -24,8 +24,6 @@ from pathlib import Path
 
 from edgewater.errors import RejectError
 
-__all__ = ["CORPUS", "FuzzFailure", "Target", "explore", "load_corpus", "run_input"]
-
 CORPUS = Path(__file__).parent / "corpus"
 INPUT_BYTES_MAX = 16 * 1024
 KEPT_BYTES_MAX = 1500

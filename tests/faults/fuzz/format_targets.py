@@ -10,8 +10,6 @@ from tests.support.services.sparkplug import encode_metric, encode_payload
 
 from .engine import Target
 
-__all__ = ["TARGETS"]
-
 _RULES = ('device = "d"', 'device = "d"\nstream = "s"\ncolumns = { a = "string", t = "timestamp", x = "float64" }')
 _DECODERS = [
     make_decoder(f'topic = "#"\nformat = "{name}"\n{rule}')

@@ -8,8 +8,6 @@ from pathlib import Path
 from edgewater.protocol import acknowledgements, health_reports, shard_tables
 from stream_jobs.mappings.definition.config import parse_mappings
 
-__all__ = ["MAPPINGS", "MAPPINGS_TEXT", "PACKED", "assert_safe_for_terminal"]
-
 MAPPINGS_TEXT = """
 [[mappings]]
 name = "zigbee"

@@ -29,8 +29,6 @@ from lake.transaction_log.records import decode_record, encode_record
 
 from .engine import Target
 
-__all__ = ["TARGETS"]
-
 _FRAME_BYTES_MAX = 1 << 20
 
 

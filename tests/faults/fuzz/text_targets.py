@@ -28,8 +28,6 @@ from tests.support.data.statuses import parse_statuses
 from .engine import Target
 from .known import assert_safe_for_terminal
 
-__all__ = ["TARGETS"]
-
 _FOLDER = tempfile.TemporaryDirectory(prefix="edgewater-fuzz-")
 _DECLARED = {section: import_settings_class(section) for section in SECTIONS}
 

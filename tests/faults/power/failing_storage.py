@@ -9,8 +9,6 @@ from typing import BinaryIO, TypeVar
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 
-__all__ = ["OPERATIONS", "FailingStorage"]
-
 T = TypeVar("T")
 OPERATIONS = ("create", "read", "list", "delete", "sync", "open_output", "sync_files", "size")
 

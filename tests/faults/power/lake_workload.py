@@ -20,8 +20,6 @@ from lake.maintenance.scheduler import Maintenance
 from lake.tables.staging import PositionUpdate
 from tests.support.data.lake_rows import readings
 
-__all__ = ["LakeWorkload"]
-
 TABLES = ("readings", "alarms")
 ROWS = 3
 

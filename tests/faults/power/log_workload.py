@@ -23,8 +23,6 @@ from edgewater_server.log_server.store import LogStore
 from tests.unit.edgewater_server.log_server.log_compacting import Clock, Kept, read_all
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
-__all__ = ["LogWorkload"]
-
 PLAIN = {"segment.bytes": "4096"}
 COMPACTED = {**PLAIN, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}
 PARTITIONS_MAX = 3

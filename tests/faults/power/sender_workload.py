@@ -18,8 +18,6 @@ from edgewater.protocol.wire import Kind, decode_header
 from tests.support.data.spooled import batch
 from tests.support.fakes.uplink_harness import Bridge, UplinkHarness
 
-__all__ = ["SenderWorkload"]
-
 COMMIT_INTERVAL_S = 1.0
 _TICK_S = 0.1
 _LOSS_MAX_S = COMMIT_INTERVAL_S + 3 * _TICK_S

@@ -18,8 +18,6 @@ from edgewater.protocol.wire import Kind
 from edgewater.system.clock import ManualClock
 from tests.support.data.spooled import DEVICE, batch, value_of
 
-__all__ = ["SpoolWorkload"]
-
 Seq = tuple[int, int]
 CHECKPOINT_PAGES = 12
 """SQLite checkpoints its write-ahead log at this size. With the default of 1,000 pages it rarely would."""

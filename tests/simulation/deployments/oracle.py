@@ -10,8 +10,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["CODE", "SECRET", "UNSET", "Asked", "Change", "matches", "replay", "resolve", "roll_back"]
-
 CODE = ""
 SECRET = "password"  # noqa: S105 - this is the key, not the value
 UNSET = object()

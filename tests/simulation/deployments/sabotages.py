@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from tests.simulation.lake_transaction.sabotages import Edit
 
-__all__ = ["SABOTAGES"]
-
 _CONTROLLER = "edgewater_server.controller."
 _DEVICE = "edge_agent.deployments."
 _RESTORES = f"{_CONTROLLER}plans:explain_left_alone"  # This is the name by which it is called.

@@ -26,8 +26,6 @@ from tests.simulation.deployments.oracle import CODE, SECRET, UNSET, Asked, Chan
 from tests.simulation.deployments.world import BAD, STEP_S, SimulatedDevice, World, simulated_world
 from tests.support.fakes.controlled_fleet import NAME, build_release, upload
 
-__all__ = ["run_scenario"]
-
 SITES = ("north", "south")
 NAMES = ("a", "b", "c", "d")
 TRIAL_S = 6.0

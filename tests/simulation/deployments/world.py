@@ -32,8 +32,6 @@ from edgewater_server.controller.store import Store, mark_restored
 from tests.support.fakes.controlled_fleet import NAME
 from tests.support.fakes.deployed_device import PLATFORM, FakeSupervisor, InlineWorker
 
-__all__ = ["BAD", "SimulatedDevice", "World", "simulated_world"]
-
 BAD = "bad"
 STEP_S = 2.0
 OFFLINE_AFTER_S = 150.0

@@ -23,8 +23,6 @@ from .fibers import Fiber, KilledError
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["Bridge", "Group"]
-
 
 class _Member:
     """`kafka_client.Member`, told of a new division when the world lets it."""

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from .devices import Device
     from .world import World
 
-__all__ = ["Checks", "ViolationError"]
-
 Seq = tuple[str, int, int]
 """Device, epoch, seq."""
 

@@ -46,8 +46,6 @@ from .links import Link, LinkConnection
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["Device", "Disk", "SimulatedSpoolFile", "body_of", "values_of"]
-
 _AT_US = 1_700_000_000_000_000
 _NAME_BYTES_MAX = 60_000
 

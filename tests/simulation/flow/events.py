@@ -26,8 +26,6 @@ from .retention import expire_records
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["BY_NAME"]
-
 TABLES_MAX = 8
 _CLONES_MAX = 2
 _DEVICE_PLACES = ("", "agent.spool", "agent.send", "agent.trim", "agent.recent", "agent.save")

@@ -13,8 +13,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Self
 
-__all__ = ["Fiber", "FiberEvent", "FiberExecutor", "FiberLock", "KilledError", "running"]
-
 
 class KilledError(BaseException):
     """The process is killed here; nothing in the product may catch this."""

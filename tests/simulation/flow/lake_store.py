@@ -12,8 +12,6 @@ from lake.stores import paths as layout
 from tests.simulation.lake_transaction.delta_table import conflicts
 from tests.simulation.lake_transaction.operations import FAILED, LOST, RETRIED, Answer, Operation
 
-__all__ = ["Store"]
-
 
 class Store:
     """All objects, by folder and name."""

@@ -13,8 +13,6 @@ from edge_agent.uplink.send_queue import SendQueue
 from edgewater.limits import UNACKED_BYTES_MAX_DEFAULT
 from tests.support.fakes.fake_connection import FakeConnection
 
-__all__ = ["Link", "LinkConnection"]
-
 _PACKET_OVERHEAD_BYTES = 8
 
 

@@ -31,21 +31,6 @@ from .checks import ViolationError
 from .slow_link import SlowLinkRun
 from .world import Kind, World
 
-__all__ = [
-    "EVENTS",
-    "FAULTS",
-    "SLOW_LINK",
-    "Event",
-    "Result",
-    "Totals",
-    "kind_of",
-    "patched",
-    "plan_of",
-    "run",
-    "run_seed",
-    "shrunk",
-]
-
 Event = tuple[str, int]
 EVENTS = 280
 SHARDS = 8

@@ -16,8 +16,6 @@ from tests.simulation.lake_transaction.sabotages import Edit, edited
 
 from .plan import SLOW_LINK
 
-__all__ = ["SABOTAGES", "Sabotage", "sabotaged"]
-
 
 @dataclass(frozen=True)
 class Sabotage:

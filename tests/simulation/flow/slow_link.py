@@ -22,8 +22,6 @@ from .links import Link, LinkConnection
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["SlowLinkRun"]
-
 BYTES_FACTOR_MAX = 1.2
 URGENT_S = 10.0
 _STEP_S = 0.25

@@ -11,8 +11,6 @@ from tests.simulation.lake_transaction.sabotages import SABOTAGES as LAKE_SABOTA
 from .plan import patched, run_seed
 from .sabotages import SABOTAGES, Sabotage, sabotaged
 
-__all__ = ["PAGE", "SEEDS_MAX", "found_by", "page_with", "rows_of", "rules_in_page", "table_of"]
-
 PAGE = Path(__file__).with_name("sabotages.md")
 SEEDS_MAX = 250
 _NUMBERS = re.compile(r"\d{4,}")

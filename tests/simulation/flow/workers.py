@@ -41,8 +41,6 @@ from .fibers import FiberExecutor, KilledError, running
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = ["LAKE_ID", "PARAMETERS", "SimulatedLoop", "Worker", "opened", "process_as_lists", "stage"]
-
 LAKE_ID = "1" * 32
 PARAMETERS = LakeParameters(staging_expires_after=400, snapshots_kept_s=60)
 COLUMNS = (Column("row", "string"),)

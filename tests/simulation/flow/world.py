@@ -32,8 +32,6 @@ from .fibers import FiberEvent, FiberExecutor, KilledError, running
 from .lake_store import Store
 from .workers import Worker, opened
 
-__all__ = ["DEVICES", "PARTITIONS", "Kind", "World"]
-
 DEVICES = 2
 PARTITIONS = 2
 SETTLE_S = 600.0

@@ -22,18 +22,6 @@ from .delta_table import added_by, state_of
 if TYPE_CHECKING:
     from .world import World
 
-__all__ = [
-    "ViolationError",
-    "committed",
-    "deleted",
-    "digest",
-    "forget_references",
-    "learned",
-    "power_lost",
-    "recorded",
-    "violation",
-]
-
 
 class ViolationError(BaseException):
     """Something that must always hold does not; nothing in the product may catch this."""

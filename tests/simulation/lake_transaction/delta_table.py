@@ -27,8 +27,6 @@ from lake.transaction_log.records import Column
 from .operations import FAILED, LOST, RETRIED
 from .storage import Location
 
-__all__ = ["SimulatedDeltaTable", "TableState", "added_by", "commit_content", "conflicts", "state_of"]
-
 
 @dataclass(frozen=True)
 class TableState:

@@ -20,8 +20,6 @@ from .operations import Operation
 from .processes import Program, patched, recovery, restart
 from .world import Outcome, World, WorldKind
 
-__all__ = ["Explored", "Found", "Setup", "Step", "exhaustive", "seeded", "shrunk"]
-
 Step = tuple[str, Outcome]
 """The process that does its next operation, and what becomes of it; the process `POWER` stops all."""
 

@@ -15,8 +15,6 @@ from .operations import Answer, Channel, Operation, PausedError
 from .processes import Program, run
 from .world import World, WorldKind
 
-__all__ = ["ENDED", "Living", "Member", "Node", "alone"]
-
 
 class Node:
     """What a process has been answered so far, and what it asks next (None: it has ended)."""

@@ -6,8 +6,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["FAILED", "LOST", "RETRIED", "Answer", "Channel", "Operation", "PausedError"]
-
 Operation = tuple[Any, ...]
 """A kind and its arguments:
 

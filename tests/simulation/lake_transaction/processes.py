@@ -40,25 +40,6 @@ from .delta_table import SimulatedDeltaTable
 from .operations import Channel, PausedError
 from .storage import Location, SimulatedStorage
 
-__all__ = [
-    "AT_US",
-    "COLUMNS",
-    "MORE_COLUMNS",
-    "Program",
-    "applier",
-    "busy",
-    "cleaner",
-    "compactor",
-    "half_applier",
-    "patched",
-    "reader",
-    "recovery",
-    "restart",
-    "run",
-    "user",
-    "writer",
-]
-
 AT_US = 1_790_000_000_000_000
 COLUMNS = (Column("row", "string"),)
 MORE_COLUMNS = (*COLUMNS, Column("unit", "string"))

@@ -17,8 +17,6 @@ from unittest.mock import patch
 
 from . import checks
 
-__all__ = ["LOG", "SABOTAGES", "Edit", "Sabotage", "edited", "sabotaged"]
-
 
 @dataclass(frozen=True)
 class Edit:

@@ -8,8 +8,6 @@ from .explore import Setup
 from .processes import MORE_COLUMNS, Program, applier, busy, cleaner, compactor, half_applier, reader, user, writer
 from .world import WorldKind
 
-__all__ = ["LARGE", "MEDIUM", "SMALL"]
-
 SMALL = (
     Setup(
         "two workers of one partition, an applier, a reader",

@@ -16,8 +16,6 @@ from lake.tables.guard_file import GUARD_TEXT
 
 from .operations import FAILED, LOST, RETRIED, Channel
 
-__all__ = ["Location", "SimulatedStorage"]
-
 
 class Location(str):
     """What `location` returns, with the way to the world for the simulated Delta table."""

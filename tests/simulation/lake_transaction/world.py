@@ -19,8 +19,6 @@ from . import checks
 from .delta_table import conflicts
 from .operations import FAILED, LOST, RETRIED, Answer, Operation
 
-__all__ = ["Outcome", "World", "WorldKind"]
-
 Outcome = str
 _LOSSES_MAX = 32
 

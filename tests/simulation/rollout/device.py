@@ -14,8 +14,6 @@ from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, 
 from edgewater.protocol.deployments import RUNNING, TRIAL, DeploymentReport, TrialOptions
 from tests.simulation.rollout.environment import HOUR_S, Conditions, Outages
 
-__all__ = ["CANDIDATE", "CANDIDATES", "PREVIOUS", "TRIGGERS", "Behavior", "Device", "Trigger"]
-
 PREVIOUS, CANDIDATE = 6, 7
 _LOAD_S = 1.0
 _KEEPALIVE_DELAY_S = 30.0

@@ -7,8 +7,6 @@ import random
 from bisect import bisect_right
 from dataclasses import dataclass
 
-__all__ = ["CALM", "HARSH", "HOUR_S", "Conditions", "Outages"]
-
 HOUR_S = 3600.0
 _DAY_S = 24 * HOUR_S
 _START_S = -2 * _DAY_S

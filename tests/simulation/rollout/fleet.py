@@ -11,8 +11,6 @@ from edgewater_server.controller.rollout import DeviceProgress, Rollout
 from tests.simulation.rollout.device import CANDIDATE, CANDIDATES, TRIGGERS, Device
 from tests.simulation.rollout.environment import CALM, HARSH, HOUR_S
 
-__all__ = ["Outcome", "Scenario", "median_duration_s", "share"]
-
 _SITE_DEVICES = 20
 _HORIZON_S = 7 * 24 * HOUR_S
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from tests.simulation.lake_transaction.sabotages import Edit
 
-__all__ = ["SABOTAGES"]
-
 _TRIAL = "edge_agent.deployments.trial:Trial."
 _RULES = "edge_agent.deployments.trial_rules:FunctionWindow."
 _ROLLOUT = "edgewater_server.controller.rollout:Rollout."

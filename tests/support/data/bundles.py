@@ -11,8 +11,6 @@ from edge_agent.install.program_files import THIS_PYTHON
 from edge_agent.install.upgrade import open_upgrade_source
 from tests.support.services.released import wheel_of
 
-__all__ = ["FAULTS", "bundle_of", "fragile_counter"]
-
 _HANG = '__import__("time").sleep(1e6)'
 FAULTS = {
     "crashes": ("def rotate_client_id(", "def missing_method("),

@@ -11,8 +11,6 @@ from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import readings
 from tests.support.data.registered_jobs import build_job
 
-__all__ = ["ORDER_COLUMNS", "TABLES", "VIEWS", "fill_catalog_lake"]
-
 _ORDERS = pa.table(
     {
         "id": pa.array([1], pa.int64()),

@@ -18,8 +18,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-__all__ = ["Authority"]
-
 _DAY = dt.timedelta(days=1)
 _SIGNS_CERTIFICATES = x509.KeyUsage(
     digital_signature=False,

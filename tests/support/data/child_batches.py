@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from edgewater.protocol import columns, wire
 from tests.support.fakes.worker_fakes import NOW_US, epoch
 
-__all__ = ["children_body", "children_message"]
-
 
 def children_body(children: Sequence[str], values: Sequence[float] = (), time_us: int = NOW_US) -> bytes:
     """Return a body with one reading `voltage` for each of the short names `children`."""

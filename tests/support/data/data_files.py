@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-__all__ = ["DATA_FILES", "list_data_files"]
-
 DATA_FILES = "*[0-9].parquet"
 """The pattern of their names within a table's folder, for tests that take a pattern or list an object store."""
 

@@ -22,8 +22,6 @@ from lake.transaction_log.records import Decision, RemovedFile, TableChange
 from tests.support.data.lake_rows import readings
 from tests.support.faults.lake_keeper import ClockAhead, run_maintenance
 
-__all__ = ["DeltaStream", "ReadingsWriter", "maintain_later", "without_background_publisher"]
-
 
 def _read_rows(storage: Storage, name: str) -> pa.Table:
     content = storage.read(paths.table_file("readings", name))

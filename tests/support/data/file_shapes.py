@@ -11,8 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
-__all__ = ["SHAPES", "Sample", "Series"]
-
 Points = list[tuple[datetime, float]]
 
 

@@ -29,18 +29,6 @@ from lake.transaction_log.records import (
     TableChange,
 )
 
-__all__ = [
-    "AT_US",
-    "COLUMNS",
-    "FaultyStorage",
-    "HandmadeLog",
-    "MemoryStorage",
-    "decision",
-    "lease",
-    "make_staging_id",
-    "open_log",
-]
-
 AT_US = 1_790_000_000_000_000
 COLUMNS = (Column("ts", "timestamp"), Column("value", "double"))
 

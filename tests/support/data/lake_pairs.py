@@ -12,8 +12,6 @@ import lake
 from lake.stores import paths
 from tests.support.data.data_files import list_data_files
 
-__all__ = ["all_rows", "in_block", "on_disk", "pairs"]
-
 
 def pairs(*rows: tuple[int, str | None]) -> pa.Table:
     """Return a table with these IDs and strings."""

@@ -10,8 +10,6 @@ import pyarrow as pa
 import lake
 from lake.tables.schema import READINGS
 
-__all__ = ["START_US", "landed_rows", "readings", "receive_on_time"]
-
 START_US = 1_790_000_000_000_000
 
 

@@ -22,8 +22,6 @@ from lake.tables.schema import DEAD_LETTERS, READINGS, SKIPPED
 from lake.tables.staging import PositionUpdate
 from tests.support.data.lake_rows import START_US, readings
 
-__all__ = ["EPOCHS", "TRACEBACK", "dedup_of", "landed_lake", "moment"]
-
 EPOCHS = {"pi4": new_epoch(START_US, 4, 0), "pi5": new_epoch(START_US, 5, 0), "door": new_epoch(START_US, 6, 0)}
 TRACEBACK = 'step alert raised ValueError: \x1b[31mbad\nTraceback (most recent call last):\n  File "job.py", line 3'
 

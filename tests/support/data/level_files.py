@@ -9,8 +9,6 @@ from edge_agent.file_import.imports.import_run import ImportCounts
 from edgewater.file_formats import Question
 from tests.support.fakes.import_harness import ImportHarness
 
-__all__ = ["MINUTE_US", "START_US", "ask", "levels", "run", "write"]
-
 START_US = 1_773_475_200_000_000
 """2026-03-14 08:00 UTC."""
 MINUTE_US = 60_000_000

@@ -7,8 +7,6 @@ from pathlib import Path
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
 from stream_jobs.mappings.definition.config import parse_mappings
 
-__all__ = ["RECEIVED_US", "list_rows", "make_decoder", "read_values", "use_general_decoder"]
-
 RECEIVED_US = 1_790_000_000_000_000
 
 

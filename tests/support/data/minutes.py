@@ -15,8 +15,6 @@ from tests.support.data.lake_rows import START_US, readings
 from tests.support.oracle.answers import describe_difference, to_answer
 from tests.support.oracle.reference import Reference
 
-__all__ = ["assert_minutes_match_readings", "ingest", "list_minutes", "open_lake_with_expired_readings"]
-
 
 def ingest(data_lake: lake.Lake, rows: pa.Table) -> None:
     """Commit readings together with their partial rows."""

@@ -8,8 +8,6 @@ import pyarrow as pa
 
 from lake.tables.schema import READINGS, READINGS_TEXT
 
-__all__ = ["readings_named", "stream_rows", "texts_named"]
-
 
 def readings_named(*names: str) -> pa.Table:
     """Return one row of `readings` for each name."""

@@ -14,8 +14,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-__all__ = ["NOW_US", "SHAPES", "Measurement", "Recording", "generate_recording"]
-
 _START_S = 1_773_475_200
 NOW_US = (_START_S + 86_400) * 1_000_000
 

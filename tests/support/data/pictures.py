@@ -12,8 +12,6 @@ import pyarrow as pa
 
 from tests.support.data.lake_rows import START_US
 
-__all__ = ["build_events", "build_png", "make_photo", "make_wave"]
-
 JPEG_START = b"\xff\xd8\xff\xe0"
 
 

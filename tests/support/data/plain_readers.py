@@ -16,8 +16,6 @@ import pyarrow.dataset
 from deltalake import DeltaTable
 from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
-__all__ = ["READERS", "count_rows", "files_of"]
-
 Rows = Iterable[Mapping[str, Any]]
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 

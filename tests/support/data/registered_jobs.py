@@ -11,8 +11,6 @@ from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.jobs.job import Job
 from tests.support.data.lake_rows import START_US
 
-__all__ = ["HOURLY", "add_step", "build_job", "list_kinds", "query", "refresh"]
-
 HOURLY = "SELECT device, time_bucket(INTERVAL '1 hour', ts) AS start, sum(value) AS total FROM readings GROUP BY ALL"
 
 

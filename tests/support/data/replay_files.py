@@ -8,8 +8,6 @@ from typing import Any
 from edge_agent.file_import.replay.replay_file import ReplayFile
 from edgewater.file_formats import FileOptions, Plan
 
-__all__ = ["open_replay_file", "reasons", "values", "write_input_file"]
-
 
 def write_input_file(folder: Path, content: bytes | str, name: str = "data.csv") -> Path:
     """Write `content` to a file in `folder`, and return its path."""

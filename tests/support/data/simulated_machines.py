@@ -14,8 +14,6 @@ import pyarrow as pa
 
 from lake.tables.schema import READINGS, READINGS_TEXT
 
-__all__ = ["MINUTE", "POWER_KW", "Machine", "Minute", "build_tables", "simulate_machine"]
-
 MINUTE = timedelta(minutes=1)
 POWER_KW = {"RUN": 40.0, "SETUP": 7.5, "FAULT": 3.0, "BREAK": 0.0}
 _LAST_FAULT_MINUTES = 300

@@ -9,8 +9,6 @@ from edge_agent.spool.spool import NewBatch, Spool, SpoolPosition, SpoolSettings
 from edgewater.protocol import columns, wire
 from edgewater.system.clock import Clock, ManualClock
 
-__all__ = ["DEVICE", "append_batches", "batch", "body", "open_spool", "value_of"]
-
 DEVICE = "pump-7"
 
 

@@ -8,8 +8,6 @@ from typing import Any
 from edgewater.status.base import Status
 from edgewater.status.decoding import parse_status
 
-__all__ = ["make_function_entry", "parse_statuses"]
-
 
 def parse_statuses(documents: Mapping[str, Mapping[str, Any]]) -> dict[str, Status]:
     return {name: parse_status(name, document) for name, document in documents.items()}

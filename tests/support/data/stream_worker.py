@@ -21,8 +21,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.writing.lake_writer import LakeWriter
 from tests.support.fakes.worker_fakes import NOW_US, MemoryLog, epoch
 
-__all__ = ["StreamWorker"]
-
 _TYPES = {float: "float64", int: "int64", str: "string"}
 _ATTEMPTS_MAX = 100
 

@@ -26,8 +26,6 @@ from stream_jobs.engine.registration import register_job
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.data.registered_jobs import add_step, build_job
 
-__all__ = ["MARKS", "START_S", "write_customers"]
-
 MARKS = re.compile(r"zebra|(?<![\w.])7654321", re.IGNORECASE)
 START_S = START_US // 1_000_000
 _START = datetime.fromtimestamp(START_S, UTC)

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-__all__ = ["build_wheel", "offline_pip_variables", "pack_installed_package", "pack_with_dependencies"]
-
 
 def build_wheel(folder: Path, name: str, version: str, tag: str = "py3-none-any", requires: Sequence[str] = ()) -> Path:
     """Write a wheel whose one module has the attributes VERSION and TAG."""

@@ -23,8 +23,6 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.wire import Kind, decode_header
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["Acknowledger"]
-
 FLUSH_INTERVAL_S = 0.02
 
 

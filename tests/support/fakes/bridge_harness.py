@@ -20,8 +20,6 @@ from stream_jobs.checkpoints.restore import try_decode_header
 from tests.support.fakes.fake_log import FakeLog, FakeLogProducer
 from tests.support.fakes.offline_bridge import OfflineBridge
 
-__all__ = ["BridgeHarness", "FakeDevice", "ViolationError"]
-
 
 class ViolationError(AssertionError):
     """A delivery guarantee was violated."""

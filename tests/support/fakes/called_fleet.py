@@ -17,8 +17,6 @@ from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
 from tests.support.processes import Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Answer", "Caller", "Device", "fleet", "gateway", "port_of"]
-
 
 def gateway(folder: Path, mqtt: str, rules: str, *options: str | Path) -> Product:
     """Write `rules` to `rules.toml` and return a gateway process that has not been started."""

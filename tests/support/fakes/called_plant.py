@@ -17,8 +17,6 @@ from edgewater_server.alarms.tracking.tracker import AlarmRecord
 from lake.commits import Commits
 from lake.tables.schema import READINGS
 
-__all__ = ["BROKEN", "CLOSE", "DONE", "FORBIDDEN", "INVALID", "OFFLINE", "OPEN", "SAFE", "UNKNOWN", "VALVE", "Plant"]
-
 RULE = '[[alarms]]\nname = "hot"\nreading = "temperature"\nabove = 80\nto = "valve"\n'
 VALVE = '[to.valve]\ncall = "valve"\nstart = { open = 0 }\nend = { open = 100 }\n'
 SAFE = '[[calls]]\nfunction = "valve"\nsafe = true\n'

@@ -12,8 +12,6 @@ from edgewater_server.status.report_types import StatusReport
 from stream_jobs.cluster.hosts import FIRST_HOST, Cluster, Host, qualify_name
 from tests.support.fakes.status_topic import FakeCluster, FakeService
 
-__all__ = ["FakeHost", "start_hosts"]
-
 
 class FakeHost:
     """`services` are keyed by their short names. Their `fields` are also this host's status files."""

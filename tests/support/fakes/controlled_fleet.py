@@ -36,8 +36,6 @@ from edgewater_server.controller.signing import Signer
 from edgewater_server.controller.store import Store
 from tests.support.data.certificates import Authority
 
-__all__ = ["NAME", "ControlledFleet", "ScriptedDevice", "build_release", "upload"]
-
 NAME = "boiler"
 
 

@@ -28,17 +28,6 @@ from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest, De
 from edgewater.protocol.releases import Blob, Build, Manifest, Platform, ReleaseFile, describe_blob, encode_manifest
 from edgewater.system.clock import Clock, ManualClock
 
-__all__ = [
-    "NAME",
-    "PLATFORM",
-    "TRIAL",
-    "DeployedDevice",
-    "FakeSupervisor",
-    "InlineWorker",
-    "ReleaseServer",
-    "build_wheel",
-]
-
 NAME = "boiler"
 PLATFORM = Platform("aarch64", "3.11", "glibc", "2.36")
 TRIAL = TrialOptions(window_s=15)

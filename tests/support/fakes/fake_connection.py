@@ -9,8 +9,6 @@ from edge_agent.uplink.mqtt_connection import KEEPALIVE_S, SubscriptionResult, U
 from edge_agent.uplink.send_queue import SendQueue
 from edgewater.limits import UNACKED_BYTES_MAX_DEFAULT
 
-__all__ = ["FakeConnection"]
-
 
 class FakeConnection(UplinkConnection):
     """A connection without a network. While it is open, it passes published messages to `carry`."""

@@ -27,8 +27,6 @@ from edgewater_server.controller.api_types import (
 )
 from edgewater_server.controller.client import ControllerClient
 
-__all__ = ["install_fake_controller"]
-
 
 def install_fake_controller(monkeypatch: pytest.MonkeyPatch, error: str = "KeyError: 'temp' (meter.py:21)") -> Any:
     """Make the console use a fake client, and return it. `error` is the text that the failing device reports.

@@ -24,8 +24,6 @@ from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import AppendCallback, KeyedValue, LogChangedError, LogRecord, RunCallback
 
-__all__ = ["FakeLog", "FakeLogClient", "FakeLogProducer", "Partition", "Rules"]
-
 
 class Rules:
     """The log's durability guarantees. The simulation disables them to test its own checks."""

@@ -24,8 +24,6 @@ from edgewater.status.status_file import StatusFile
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 
-__all__ = ["FakeStack"]
-
 WRITE_S = 1.0
 _PARTS: dict[str, dict[str, Any]] = {
     "mqtt": {"host": "127.0.0.1", "port": 1883, "connections": 2, "alarms": []},

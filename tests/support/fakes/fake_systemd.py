@@ -20,8 +20,6 @@ from typing import Self
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["FakeSystemd"]
-
 
 class FakeSystemd:
     """One systemd service."""

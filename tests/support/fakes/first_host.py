@@ -16,8 +16,6 @@ from edgewater_server.ca.stack_ca import open_stack_ca
 from edgewater_server.hosts.joining import join_cluster
 from lake.commits import open_commits
 
-__all__ = ["FirstHost", "serve_first_host"]
-
 
 class FirstHost:
     def __init__(self, root: Path) -> None:

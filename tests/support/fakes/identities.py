@@ -35,8 +35,6 @@ from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.readmission import readmit
 from edgewater_server.ca.x509 import derive_public_key, generate_key
 
-__all__ = ["DAY_S", "LIFE_S", "TestedAuthority", "request_for", "route_enrollment_to_new_ca", "write_identity"]
-
 DAY_S = 24 * 3600
 LIFE_S = 90 * DAY_S
 URL = "https://127.0.0.1:8443"

@@ -37,8 +37,6 @@ from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.fakes.replay_harness import DirectSenderPool
 
-__all__ = ["ImportHarness", "MemoryImportHarness"]
-
 Row = tuple[str, str, int, Any]
 """A device, a name, a time in microseconds and a value."""
 

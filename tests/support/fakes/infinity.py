@@ -15,8 +15,6 @@ from urllib.parse import urlencode
 
 import msgspec
 
-__all__ = ["HEADERS", "Dashboard", "columns_of"]
-
 HEADERS = {
     "accept": "application/json;q=0.9,text/plain",
     "accept-encoding": "gzip",

@@ -7,8 +7,6 @@ from typing import Any
 
 from edgewater_server.status.problem_list import ProblemList
 
-__all__ = ["build_ingest_status"]
-
 
 def build_ingest_status(
     now_s: float,

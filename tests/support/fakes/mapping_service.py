@@ -17,8 +17,6 @@ from stream_jobs.mappings.settings import MappingSettings
 from stream_jobs.mqtt_client.packets import Publish, PublishRun
 from tests.support.data.mapped_rows import list_rows
 
-__all__ = ["UnconnectedService", "deliver", "get_mqtt_source", "open_service"]
-
 _UNUSED_URL = "mqtt://127.0.0.1:1"
 
 

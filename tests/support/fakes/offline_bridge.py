@@ -12,8 +12,6 @@ from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.bridge.shard_assignment import ShardAssignment
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
 
-__all__ = ["OfflineBridge"]
-
 
 class _FakeBrokerPool:
     """A `BrokerPool` that is always connected and passes every published message to `send`."""

@@ -8,8 +8,6 @@ from edge_agent.uplink.mqtt_connection import ConnectionEvent, Disconnected, Upl
 from edge_agent.uplink.sender import Sender
 from tests.support.fakes.fake_connection import FakeConnection
 
-__all__ = ["OfflineSender"]
-
 
 class OfflineSender:
     """The network side of a simulated device. A subclass creates `sender` with `connect=self._connect`.

@@ -21,8 +21,6 @@ from stream_jobs.shared_status.log_clock import LogClock
 from stream_jobs.shared_status.publisher import DeviceList
 from tests.support.fakes.status_topic import BRIDGE, FakeCluster, FakeReader
 
-__all__ = ["PresenceHarness"]
-
 
 class _Service:
     """One process, which is also its own publisher. In a cluster it has no files, like a new container."""

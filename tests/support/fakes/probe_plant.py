@@ -23,8 +23,6 @@ from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.ingest_status import build_ingest_status
 
-__all__ = ["MINUTE", "NOTHING", "START", "Plant"]
-
 START = datetime(2030, 1, 7, tzinfo=UTC)
 MINUTE = 'silent = "1m"\nreading = "t"'
 NOTHING = object()

@@ -16,8 +16,6 @@ from edgewater_server.status.observation import StackObservation
 from lake.commits import Commits
 from tests.support.data.statuses import parse_statuses
 
-__all__ = ["RULE", "ProblemStack"]
-
 RULE = '[[alarms]]\nname = "problems"\nproblems = true\nto = "admin"\n'
 
 

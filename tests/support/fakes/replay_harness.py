@@ -23,8 +23,6 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.protocol import wire
 from edgewater.system.clock import ManualClock
 
-__all__ = ["Reading", "SimulatedKill", "Site", "readings_of"]
-
 Reading = tuple[str, int, str, float]
 """A reading as a tuple of device, Unix time in microseconds, name and value."""
 

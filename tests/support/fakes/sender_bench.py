@@ -23,8 +23,6 @@ from edgewater.system.clock import ManualClock
 from tests.support.data.spooled import open_spool
 from tests.support.fakes.fake_connection import FakeConnection
 
-__all__ = ["Bench"]
-
 
 class Bench:
     """A sender with a spool on disk and a fake connection."""

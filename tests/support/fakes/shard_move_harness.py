@@ -22,8 +22,6 @@ from tests.support.fakes.bridge_harness import BridgeHarness, ViolationError
 from tests.support.fakes.fake_log import FakeLogClient
 from tests.support.fakes.worker_fakes import Link, MemoryLake
 
-__all__ = ["PARTITIONS", "ShardMoveHarness"]
-
 PARTITIONS = 3
 _JOB = "readings"
 

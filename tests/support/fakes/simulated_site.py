@@ -36,8 +36,6 @@ from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.fakes.journaling_broker import connect_mapping, run_broker
 from tests.support.fakes.worker_fakes import NOW_US
 
-__all__ = ["TICK_S", "Arrival", "SimulatedSite", "run_site"]
-
 TICK_S = 5
 REQUEST_S = 0.5
 """How long the webhook takes for a message, and the mail server for a mail."""

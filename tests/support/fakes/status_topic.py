@@ -28,8 +28,6 @@ from stream_jobs.presence.tracker import PresenceRecord
 from stream_jobs.shared_status import records
 from tests.support.data.statuses import parse_statuses
 
-__all__ = ["BRIDGE", "WORKER", "FakeCluster", "FakeReader", "FakeService"]
-
 BRIDGE = {"kind": "bridge", "durable_rows": 0, "ready": True, "shard_ranges": "0-255"}
 WORKER = {"kind": "worker", "rows_landed": 0, "job": "readings"}
 

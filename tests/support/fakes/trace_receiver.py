@@ -11,8 +11,6 @@ from typing import Self
 
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-__all__ = ["Span", "TraceReceiver"]
-
 
 @dataclass(frozen=True, slots=True)
 class Span:

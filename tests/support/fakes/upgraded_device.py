@@ -30,8 +30,6 @@ from edgewater.protocol.releases import Blob, describe_blob
 from edgewater.system.clock import ManualClock
 from tests.support.fakes.deployed_device import TRIAL, InlineWorker, ReleaseServer, build_wheel
 
-__all__ = ["INSTALLED", "UpgradedDevice", "add_bundle", "pretend_to_be_installed"]
-
 INSTALLED = "the installed agent"
 
 

@@ -33,8 +33,6 @@ from edgewater.system.clock import Clock, ManualClock
 from tests.support.data.spooled import DEVICE, batch
 from tests.support.fakes.offline_sender import OfflineSender
 
-__all__ = ["Bridge", "Device", "UplinkHarness"]
-
 
 class Bridge:
     """A fake bridge that deduplicates everything it receives and remembers the device's last nonce."""

@@ -22,22 +22,6 @@ from stream_jobs.kafka_client import LogRecord
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 
-__all__ = [
-    "ALL_MINE",
-    "COUNTING_JOB",
-    "NAMES",
-    "NOW_US",
-    "Link",
-    "MemoryLake",
-    "MemoryLog",
-    "epoch",
-    "expected_rows",
-    "readings_body",
-    "readings_message",
-    "records_of",
-    "value_of",
-]
-
 COUNTING_JOB = """
 from edgewater import Job
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-__all__ = ["DAMAGES", "delete", "flip", "truncate"]
-
 
 def flip(path: Path, position: int | None = None, bit: int = 0) -> None:
     """Flip one bit, by default in the middle. The modification time stays, because no program has written."""

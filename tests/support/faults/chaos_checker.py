@@ -29,16 +29,6 @@ from lake.snapshot import unwrap_snapshot
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.kafka_client import LogClient
 
-__all__ = [
-    "FinalCheck",
-    "LogFacts",
-    "SnapshotWatch",
-    "end_violations",
-    "log_facts",
-    "snapshot_violations",
-    "spool_epochs",
-]
-
 JOB = "readings"
 SQL_EVERY = 10
 

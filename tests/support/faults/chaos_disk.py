@@ -15,8 +15,6 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["full_disk", "read_only_disk", "small_disk"]
-
 
 @contextlib.contextmanager
 def small_disk(folder: Path, size: str) -> Iterator[None]:

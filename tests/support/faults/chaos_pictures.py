@@ -14,8 +14,6 @@ import lake
 from edgewater.protocol.batch_to_rows import decode_column_values
 from edgewater.protocol.wire import Kind, decode_columns, decode_header
 
-__all__ = ["STREAM", "count_pictures", "picture_violations"]
-
 STREAM = "events"
 _Event = tuple[str, str, int]
 """The device, the run of its function, and the row's number in that run."""

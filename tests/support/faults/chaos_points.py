@@ -18,8 +18,6 @@ from pathlib import Path
 
 from tests.support.processes import ROOT
 
-__all__ = ["CrashPoint", "crash_points", "points_in"]
-
 PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _POINT = re.compile(r"[a-z_]+\.[a-z_]+")
 _MAY_HAVE_POINTS = re.compile(r'crash_point\(|"[a-z_]+\.[a-z_]+",?\s*\)')

@@ -29,8 +29,6 @@ from tests.support.faults.chaos_checker import SnapshotWatch
 from tests.support.processes import ROOT, python_module
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["ReaderReport", "SnapshotReader"]
-
 VIOLATIONS_MAX = 20
 _WAIT_S = 0.05
 

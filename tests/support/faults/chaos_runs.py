@@ -17,8 +17,6 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["CALLS_IN_FLIGHT_MAX", "RUNS_VARIABLE", "Run", "RunWatch"]
-
 RUNS_VARIABLE = "KNOWN_RUNS"
 """The folder for the files of one device's runs."""
 CALLS_IN_FLIGHT_MAX = 36

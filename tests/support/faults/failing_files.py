@@ -21,8 +21,6 @@ from unittest.mock import patch
 
 from tests.support.faults.failing_sqlite import watch_sqlite
 
-__all__ = ["Call", "Hook", "watch_files"]
-
 _PACKAGES = ("edgewater", "edge_agent", "stream_jobs", "lake", "edgewater_server")
 _HELPERS = frozenset({"_sync_path", "sync_path", "sync_folder", "_write_synced", "open_replacement", "_create_file"})
 

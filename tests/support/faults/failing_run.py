@@ -19,8 +19,6 @@ from edgewater.system.error_messages import explain_error
 from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_run import Violation, Workload
 
-__all__ = ["FailureCounts", "FailureInjector", "check_error_message", "fail_each_call", "format_for_user"]
-
 CALLS_MAX = 5000
 STEPS_AFTER = 5
 _STEP = re.compile(r"[;:(,] (?:free|check|give|ask|end|raise|restore|start)\b(?! again)")

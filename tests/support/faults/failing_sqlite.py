@@ -17,8 +17,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["SqliteHook", "watch_sqlite"]
-
 SqliteHook = Callable[[str, str], bool]
 """Called with (operation, path) before each operation. True allows it, False skips it, and OSError fails it.
 

@@ -34,8 +34,6 @@ from typing import Self
 
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["FaultProxy", "Faults"]
-
 BODY_BYTES_MAX = 64 << 20
 _STATUS = {
     301: "Moved Permanently",

@@ -27,18 +27,6 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log.coordinator import Coordinator
 from tests.support.data.lake_rows import readings
 
-__all__ = [
-    "EVENTS_KEPT",
-    "RETENTION_S",
-    "ROWS",
-    "ClockAhead",
-    "append",
-    "create_maintenance",
-    "create_unmaintained_lake",
-    "run",
-    "run_maintenance",
-]
-
 ROWS = 20
 RETENTION_S = {"events": 6 * 3600}
 EVENTS_KEPT = 12

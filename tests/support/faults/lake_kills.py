@@ -34,8 +34,6 @@ from tests.support.faults import lake_keeper, lake_writer
 from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["KILLED_S", "Counts", "ForkedChild", "Forks", "crash_points", "forks", "read_until_killed", "read_while"]
-
 KILLED_S = 2 * DEADLINE_S
 _PAUSE_S = 0.02
 """The pause between snapshots, which leaves CPU time for the other processes."""

@@ -26,8 +26,6 @@ from lake.stores.storage import DirectoryStorage
 from lake.tables import delta
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["ACCOUNTS", "AMOUNT", "APPENDS", "accounts"]
-
 ACCOUNTS = 4
 AMOUNT = 100
 APPENDS = 6

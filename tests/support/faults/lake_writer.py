@@ -19,8 +19,6 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 from tests.support.data.lake_rows import readings
 
-__all__ = ["GROWS_AT", "ROWS", "fill", "run"]
-
 ROWS = 20
 GROWS_AT = 4
 STATE_BYTES = 20_000

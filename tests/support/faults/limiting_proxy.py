@@ -12,8 +12,6 @@ import socketserver
 import threading
 from typing import BinaryIO, Self
 
-__all__ = ["LimitingProxy"]
-
 _CONNECT, _SUBSCRIBE, _UNSUBSCRIBE = 1, 8, 10
 
 

@@ -27,8 +27,6 @@ from typing import Any, Self, TypeVar
 
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["LinkProxy", "Slowness"]
-
 CHUNK_BYTES = 64 << 10
 
 T = TypeVar("T")

@@ -14,8 +14,6 @@ from typing import Self
 
 from edgewater.limits import MIB
 
-__all__ = ["ForeignFileSystemError", "LoopDisk", "missing_loop_disk"]
-
 _IMAGE_BYTES = 4096 * MIB
 """The image is sparse."""
 # These two are from <linux/ext4.h>. The flag discards both the cached data and the journal's open transaction.

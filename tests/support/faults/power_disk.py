@@ -28,8 +28,6 @@ from typing import Self
 
 from tests.support.faults.failing_files import Call
 
-__all__ = ["SECTOR", "PowerDisk", "tear_write"]
-
 SECTOR = 512
 _NOT_KEPT = "-shm"
 """The suffix of SQLite's shared memory file, which SQLite recreates."""

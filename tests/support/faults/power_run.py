@@ -20,8 +20,6 @@ from typing import Any, Protocol
 from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.power_disk import PowerDisk
 
-__all__ = ["Outcome", "Violation", "Workload", "run", "search_for_violation"]
-
 CUTS_PER_LIFE = 12
 
 

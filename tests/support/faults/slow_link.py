@@ -19,8 +19,6 @@ from typing import Self
 
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["SlowLink"]
-
 _SEGMENT_BYTES = 1000
 _CATCH_UP_S = 0.1
 """A thread that was scheduled late may make up for this much time."""

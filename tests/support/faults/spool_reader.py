@@ -13,8 +13,6 @@ from edgewater.protocol import wire
 from edgewater.protocol.wire import Kind
 from tests.support.data.spooled import open_spool, value_of
 
-__all__ = ["main"]
-
 
 def main(directory: str) -> None:
     """Read the spool in `directory` and print its messages."""

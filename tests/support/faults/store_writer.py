@@ -21,8 +21,6 @@ from lake.tables.staging import PositionUpdate
 from lake.transaction_log import checkpoint
 from tests.support.data.lake_rows import readings
 
-__all__ = ["ROWS", "check_snapshot", "fill"]
-
 ROWS = 20
 STATE_BYTES = 20_000
 _TRIES = 10

@@ -20,8 +20,6 @@ from tests.support.services.modbus_meters import Meters
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.opc_ua_server import OpcUaServer
 
-__all__ = ["ModbusPeer", "MqttPeer", "OpcUaPeer", "Peer", "SerialPeer"]
-
 
 class Peer(ABC):
     """The other end of a function's connection. It exists only within `plugged_in()`."""

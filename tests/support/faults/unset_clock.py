@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
 
-__all__ = ["classify_timestamps"]
-
 
 def classify_timestamps(messages: Iterable[bytes], tolerance_us: int, known_boot: str = "") -> Counter[str]:
     """Count the rows that are correct, marked with a correction, and marked without one.

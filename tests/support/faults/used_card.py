@@ -29,8 +29,6 @@ from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import until
 
-__all__ = ["Outcome", "UsedCard", "used_card"]
-
 DEVICE = "well-1"
 METER = """\
 # /// script

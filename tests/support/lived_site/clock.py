@@ -9,8 +9,6 @@ from pathlib import Path
 from tests.support.compilers import build_c_library
 from tests.support.wait import until
 
-__all__ = ["DAY_S", "SteppedClock"]
-
 DAY_S = 86_400
 _FILE_BYTES = 65_536
 _CLOCK_REALTIME_COARSE = 5

@@ -12,8 +12,6 @@ from edgewater.limits import MIB
 from tests.support.lived_site.inventory import Inventory, Quantity
 from tests.support.processes import ROOT
 
-__all__ = ["Allowance", "find_growth", "read_allowances"]
-
 _PAGE = ROOT / "docs" / "reference" / "growth.md"
 _COUNT_NOISE = 2
 _SIZE_NOISE = {"bytes": 256, "MiB of memory": 4}

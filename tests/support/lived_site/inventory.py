@@ -13,8 +13,6 @@ from typing import NamedTuple
 
 from tests.support.lived_site.site import LivedSite
 
-__all__ = ["Inventory", "Quantity", "measure_log_age_s", "read_batches", "take_inventory"]
-
 _BATCH_HEADER = struct.Struct(">8xi23xq14xi")
 """The length, the latest time and the number of records of a Kafka record batch."""
 _LENGTH_END = 12

@@ -8,8 +8,6 @@ from tests.support.lived_site.clock import DAY_S
 from tests.support.lived_site.senders import Sender
 from tests.support.lived_site.site import LivedSite
 
-__all__ = ["ROUND_S", "live_round", "write_project"]
-
 ROUND_S = 3 * DAY_S
 """From four days on, the lake would doubt the clock."""
 _EXPIRING_TABLES = ("readings", "readings_1m", "readings_text", "dead_letters", "minutes", "counted", "copied")

@@ -13,8 +13,6 @@ from tests.support.lived_site.site import LivedSite
 from tests.support.services.http import HttpCaller
 from tests.support.services.mqtt_wire import Message, WireClient
 
-__all__ = ["SENDERS", "Sender", "publish"]
-
 _MQTT_3_1_1 = 4
 _TOKEN = "0123456789abcdef" * 3
 _SENSOR_MAPPING = """

@@ -16,8 +16,6 @@ from tests.support.lived_site.clock import SteppedClock
 from tests.support.processes import ROOT, Product
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["LivedSite"]
-
 _COMMAND = (sys.executable, "-P", "-m", "edgewater.cli.main")
 _TIMEOUT_S = 3 * DEADLINE_S
 _EARLIER_RELEASE_SETTLES_S = 3

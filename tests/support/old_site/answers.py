@@ -26,8 +26,6 @@ from tests.support.old_site.truth import (
     summarize,
 )
 
-__all__ = ["CHECKS", "find_billed_days"]
-
 _MINUTE = timedelta(minutes=1)
 
 

@@ -38,8 +38,6 @@ from tests.support.old_site.senders import Message, list_messages, write_logger_
 from tests.support.old_site.site import OldSite
 from tests.support.old_site.truth import DAY, HOT_AGES, IMPORTED, ZONE, Truth
 
-__all__ = ["build_site"]
-
 _LONG_STRIDE_DAYS = 180
 _CLEAN_UP_AGE = 0.1
 """A stride this many days before the end lets the last one free the space of expired rows."""

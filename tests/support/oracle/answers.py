@@ -8,8 +8,6 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-__all__ = ["Answer", "Row", "describe_difference", "to_answer"]
-
 Row = tuple[Any, ...]
 
 

@@ -27,16 +27,6 @@ from .queries import Comparison, QueryGenerator
 from .reference import IS_AHEAD, SEEN_AT, Reference, quote
 from .rows import START_US
 
-__all__ = [
-    "check_console",
-    "check_delta_readers",
-    "check_first_rows",
-    "check_kolkata_days",
-    "check_scans",
-    "check_sql",
-    "check_summaries",
-]
-
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _OPERATORS = {
     "=": operator.eq,

@@ -16,8 +16,6 @@ from tests.support.faults.lake_keeper import ClockAhead
 from .reference import Reference
 from .rows import Batch
 
-__all__ = ["MirroredLake"]
-
 _JOB = "oracle"
 Encode = Callable[[pa.Table], pa.Table]
 

@@ -16,8 +16,6 @@ from edgewater_server.postgres.types import find_type
 from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 
-__all__ = ["PostgresPair", "open_pair"]
-
 # The width of an integer may differ, and a numeric without a scale arrives as a float.
 _KINDS = {20: "integer", 21: "integer", 23: "integer", 700: "number", 701: "number", 1700: "number", 1043: 25}
 

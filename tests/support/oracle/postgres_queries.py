@@ -11,8 +11,6 @@ from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 
-__all__ = ["ZONES", "generate_query", "generate_rows"]
-
 ZONES = ["UTC", "Europe/Berlin", "Asia/Kolkata", "America/St_Johns"]
 
 _DEVICES = ["pump_1", "pumpx1", "Pump_1", "boiler", "50%", "a.b", "a\\b", "o'hara", "", "two\nlines", "12"]

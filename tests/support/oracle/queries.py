@@ -14,8 +14,6 @@ import pyarrow as pa
 from .answers import to_answer
 from .reference import Reference, quote
 
-__all__ = ["TABLES", "Comparison", "Query", "QueryGenerator"]
-
 TABLES = ("readings", "plant", "readings_1m", "wide", "readings_text", "devices", "latest")
 _OPERATORS = ("=", "=", "<>", "<", "<=", ">", ">=")
 _ROUNDED = ("mean", "m2")

@@ -9,8 +9,6 @@ import pyarrow as pa
 
 from .answers import Answer, to_answer
 
-__all__ = ["IS_AHEAD", "SEEN_AT", "Reference", "quote"]
-
 _END = """
     first(ts ORDER BY {order}) AS {end}_ts, first(epoch ORDER BY {order}) AS {end}_epoch,
     first(seq ORDER BY {order}) AS {end}_seq, first("row" ORDER BY {order}) AS {end}_row,

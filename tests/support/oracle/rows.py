@@ -12,8 +12,6 @@ from typing import Any
 
 import pyarrow as pa
 
-__all__ = ["HOUR_US", "LONG_TEXTS", "NON_FINITE", "START_US", "Batch", "RowGenerator", "Traits"]
-
 START_US = 1_767_225_600_000_000
 """2026-01-01 UTC."""
 HOUR_US = 3_600_000_000

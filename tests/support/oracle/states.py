@@ -24,8 +24,6 @@ from .mirrored_lake import MirroredLake
 from .queries import QueryGenerator
 from .rows import HOUR_US, LONG_TEXTS, NON_FINITE, START_US, Batch, RowGenerator, Traits
 
-__all__ = ["STATES", "Stage", "State"]
-
 
 class Stage(NamedTuple):
     """A point at which to check the answers. A quick run makes only the checks that `focus` names.

@@ -14,8 +14,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.receivers import web_server
 from tests.support.wait import until
 
-__all__ = ["AlarmServices", "alarm_services"]
-
 _RULES = '[[alarms]]\nname = "hot"\nreading = "t"\nabove = 80\nto = "hook"\n[to.hook]\nhttp = "http://{}/"\n'
 
 

@@ -8,8 +8,6 @@ from typing import Self
 
 from tests.support.services.mosquitto import Mosquitto
 
-__all__ = ["Brokers"]
-
 
 class Brokers:
     """A group of `count` brokers. The individual brokers are in `members`."""

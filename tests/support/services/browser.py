@@ -24,8 +24,6 @@ from typing import Any, Self
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["HOW_TO_INSTALL", "Browser", "chromium", "wait_for_download"]
-
 HOW_TO_INSTALL = "Chromium is missing (apt-get install --no-install-recommends chromium-headless-shell)"
 _OPTIONS = (
     "--headless=new",

@@ -28,8 +28,6 @@ from tests.support.services.servers import Kafka
 from tests.support.services.two_machines import Machine, open_machine
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["LAKE", "ClusterNetwork", "Direction", "HubNetwork", "cluster_network", "enter_network"]
-
 LAKE = "s3://edgewater/lake"
 _HUB_ADDRESS = "10.76.0.1"
 _CLONE_NEWNET = 0x40000000

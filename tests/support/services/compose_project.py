@@ -32,8 +32,6 @@ from tests.support.services.old_clients import fetch_once
 from tests.support.services.seaweedfs_server import seaweedfs_binary
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["COMPOSE_FOLDER", "ComposeProject", "run_compose_project"]
-
 COMPOSE_FOLDER = ROOT / "deploy" / "compose"
 _PODMAN_COMPOSE = ("podman-compose==1.6.0", "python-dotenv==1.2.4")
 _KAFKA_DOCKERFILE = """\

@@ -17,8 +17,6 @@ from pathlib import Path
 from tests.support.services.cluster_network import HubNetwork
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Computer", "Program"]
-
 _BOOT = 'mount --bind "$1" "$2" && mount --bind "$3" /etc/hosts && echo booted && while :; do sleep 1000 & wait; done'
 _ORPHAN_RETRIES = "/proc/sys/net/ipv4/tcp_orphan_retries"
 _SENDING_STATES = ("04", "09", "0B")

@@ -24,18 +24,6 @@ from tests.support.services.containers import Podman, containers_cache
 from tests.support.services.old_clients import fetch_once
 from tests.support.wait import DEADLINE_S
 
-__all__ = [
-    "DOCKERFILE",
-    "IMAGE_PYTHON",
-    "agent_image",
-    "base_image",
-    "build_image",
-    "context_files",
-    "offline_pip_mounts",
-    "server_image",
-    "systemd_image",
-]
-
 DOCKERFILE = ROOT / "deploy" / "Dockerfile"
 BUILD_TIMEOUT_S = 15 * DEADLINE_S
 IMAGE_PYTHON = "3.11"

@@ -23,8 +23,6 @@ from typing import Self
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Container", "Podman", "containers_cache", "missing_podman"]
-
 _PACKAGES = "podman runc netavark aardvark-dns iptables catatonit mmdebstrap iproute2"
 _PROGRAMS = ("podman", "runc", "iptables", "catatonit", "mmdebstrap", "ip", "unshare", "nsenter")
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"

@@ -12,8 +12,6 @@ from edgewater_server.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 from tests.support.services.old_clients import fetch_once
 
-__all__ = ["DEVICE_PYTHON", "fetch_device_libraries", "missing_device_python"]
-
 DEVICE_PYTHON = "/usr/bin/python3"
 """It may be older than the Python that we develop with."""
 _LOCK = ROOT / "requirements" / "agent.txt"

@@ -20,8 +20,6 @@ from pathlib import Path
 
 from edgewater_server.kafka.jars import cache_dir
 
-__all__ = ["AARCH64", "ARMV7", "Board", "cross_built_msgspec", "emulated_python", "missing_emulation"]
-
 _ARMV7_TRIPLET = "arm-linux-gnueabihf"
 _PACKAGE_BY_PROGRAM = {
     "mmdebstrap": "mmdebstrap",

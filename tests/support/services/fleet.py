@@ -36,8 +36,6 @@ from tests.support.services.running_stack import RunningStack
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Fleet", "fleet_on_mosquitto", "fleet_under_up"]
-
 T = TypeVar("T")
 _HOST = "127.0.0.1"
 _OFFLINE_AFTER_S = DEADLINE_S / 4

@@ -14,8 +14,6 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
 from tests.support.wait import until
 
-__all__ = ["HEADER", "Device", "listener"]
-
 HEADER = """\
 import itertools, os, pathlib, time
 from edgewater import continuous, every, on_stream, on_topic

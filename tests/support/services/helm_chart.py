@@ -14,8 +14,6 @@ import yaml
 from tests.support.processes import ROOT
 from tests.support.services.kubernetes import run
 
-__all__ = ["CHART", "Container", "list_workloads", "prepare_container", "render"]
-
 CHART = ROOT / "deploy" / "helm" / "edgewater"
 Manifest = dict[str, Any]
 

@@ -10,15 +10,6 @@ from tests.support.services.host_cluster import HostCluster
 from tests.support.services.numbered_devices import NumberedAgent
 from tests.support.wait import DEADLINE_S, PATIENCE, until
 
-__all__ = [
-    "RESUMPTION_S",
-    "check_each_row_once",
-    "check_resumption",
-    "count_events",
-    "read_numbers",
-    "wait_for_new_rows",
-]
-
 RESUMPTION_S = 60 * PATIENCE
 """The promise of docs/operator/cluster.md."""
 _NUMBERS = {

@@ -34,8 +34,6 @@ from tests.support.services.numbered_devices import NumberedAgent, NumberedSenso
 from tests.support.services.receivers import web_server
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["BUCKET", "JOB_FILE", "HostCluster", "host_cluster"]
-
 BUCKET = "s3://plant/lake"
 JOB_FILE = "tally.py"
 _HOSTS = ("first", "b", "c")

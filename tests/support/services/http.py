@@ -17,8 +17,6 @@ from typing import Any, Self
 
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["Answer", "HttpCaller", "call"]
-
 
 @dataclass(frozen=True, slots=True)
 class Answer:

@@ -25,8 +25,6 @@ from stream_jobs.mappings.settings import MappingSettings
 from tests.support.services.http import Answer, HttpCaller
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["TOKENS", "HttpMappings", "read_log", "serve_http_mappings", "write_config"]
-
 TOKENS = {name: f"secret-of-the-mapping-{name}" for name in ("influx", "lorawan", "hook")}
 _KEYS = {
     "influx": 'format = "influx"\ndevice = "{field:tags.host}"',

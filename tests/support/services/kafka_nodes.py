@@ -22,8 +22,6 @@ from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until
 
-__all__ = ["KafkaNodes", "kafka_nodes"]
-
 T = TypeVar("T")
 
 

@@ -21,8 +21,6 @@ from edgewater_server.kafka.jars import cache_dir
 from tests.support.ports import free_port, listens
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["attempt", "control_plane", "missing_kubernetes", "run"]
-
 _PROGRAMS = ("etcd", "helm", "kube-apiserver", "kube-controller-manager", "kubectl")
 _PACKAGES = "kubernetes-helm kubernetes-server kubernetes-client etcd"
 _CONTROLLERS = "deployment,replicaset,statefulset,serviceaccount,disruption,garbagecollector"

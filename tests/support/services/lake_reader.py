@@ -12,8 +12,6 @@ from typing import Any
 from tests.support.processes import ROOT, python_module
 from tests.support.services.cluster_network import HubNetwork
 
-__all__ = ["LakeReader"]
-
 
 class LakeReader:
     """A process on the hub that answers one query for each line of its input."""

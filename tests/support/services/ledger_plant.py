@@ -19,8 +19,6 @@ from tests.support.services.fleet import Fleet
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.running_stack import RunningStack
 
-__all__ = ["LedgerPlant"]
-
 _FUNCTION = """
 from pathlib import Path
 

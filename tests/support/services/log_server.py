@@ -13,8 +13,6 @@ from typing import Any, Self
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-__all__ = ["LogServer"]
-
 
 class LogServer:
     """One log in `directory`/log. `start` after `kill` or `stop` opens the same directory at the same port."""

@@ -24,8 +24,6 @@ from edgewater_server.log_server.settings import LogSettings
 from edgewater_server.log_server.store import LogStore
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["LogThread", "log_thread"]
-
 
 @dataclass(frozen=True)
 class LogThread:

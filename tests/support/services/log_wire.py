@@ -20,8 +20,6 @@ from kafka.protocol.producer import ProduceRequest, ProduceResponse
 from tests.support.wait import DEADLINE_S
 from tests.unit.edgewater_server.log_server.log_records import make_batch
 
-__all__ = ["Wire", "cpu_s", "fetch", "frame", "hello", "open_files", "open_sockets", "produce", "rss_bytes"]
-
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _TICKS = os.sysconf("SC_CLK_TCK")
 

@@ -23,8 +23,6 @@ from tests.support.ports import free_port
 from tests.support.services.moto_server import KEY_ID, SECRET, environment
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["SERVER_ENVIRONMENT", "Minio", "S3Server", "minio_binary", "missing_minio"]
-
 SERVER_ENVIRONMENT = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
 """Without these, MinIO opens a second port and asks its makers for a newer release."""
 

@@ -21,8 +21,6 @@ from pymodbus.simulator import DataType, SimData, SimDevice
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["UNITS", "Meters", "run_meters"]
-
 UNITS = range(1, 31)
 
 

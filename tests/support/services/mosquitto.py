@@ -20,8 +20,6 @@ from tests.support.ports import free_port, listens
 from tests.support.required import mosquitto_binary
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Mosquitto"]
-
 
 class Mosquitto:
     """A broker with its files in `directory`. `lines` are added to its configuration.

@@ -25,8 +25,6 @@ from typing import Any, Self
 from tests.support.processes import ROOT, python_module
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["KEY_ID", "SECRET", "Moto", "environment", "missing_moto"]
-
 KEY_ID = "AKIAOFTHETESTS"
 SECRET = "only-the-tests-know-this-key"  # noqa: S105 - moto takes any
 

@@ -16,8 +16,6 @@ from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["MqttClient", "RawClient"]
-
 
 class MqttClient:
     """A connected paho client (MQTT 3.1.1, clean session). Messages collect in `received`, oldest first."""

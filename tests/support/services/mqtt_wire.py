@@ -14,8 +14,6 @@ from paho.mqtt.properties import Properties, VariableByteIntegers
 
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["MQTT_5", "MQTT_311", "Message", "WireClient"]
-
 MQTT_311 = 4
 MQTT_5 = 5
 _PACKET_ID = b"\x00\x07"

@@ -13,8 +13,6 @@ from pathlib import Path
 
 from tests.support.services.two_machines import Machine, open_machine
 
-__all__ = ["Nat", "count_ip_bytes", "device_behind_router", "edgewater_with_keepalive_intervals"]
-
 _ETHERNET_HEADER_BYTES = 14
 _MAC = "02:00:00:00:00:0{}"
 _SCALED_ENTRY = """\

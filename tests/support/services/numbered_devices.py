@@ -13,8 +13,6 @@ from tests.support.services.cluster_network import enter_network
 from tests.support.services.computers import Computer
 from tests.support.services.released import released_environment
 
-__all__ = ["NumberedAgent", "NumberedSensor"]
-
 _FUNCTION = """\
 from pathlib import Path
 

@@ -19,16 +19,6 @@ from pathlib import Path
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 
-__all__ = [
-    "JAVA_VERSIONS",
-    "OLD_PYTHON",
-    "PYTHON_LISTS",
-    "fetch_once",
-    "java_class_path",
-    "missing_clients",
-    "python_folder",
-]
-
 LISTS = ROOT / "tests" / "compatibility" / "kafka" / "old-clients"
 POM = ROOT / "tests" / "compatibility" / "kafka" / "java" / "pom.xml"
 PYTHON_LISTS = ("2023", "2025", "codecs")

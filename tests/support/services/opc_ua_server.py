@@ -12,8 +12,6 @@ from asyncua import ua
 from asyncua.crypto.permission_rules import User, UserRole
 from asyncua.sync import Server, ThreadLoop
 
-__all__ = ["PARENT", "PASSWORD", "USER", "OpcUaServer"]
-
 PARENT = "ns=2;s=Press"
 USER = "operator"
 PASSWORD = "plum-kettle-4711"  # noqa: S105 - test data

@@ -12,8 +12,6 @@ from typing import Self
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Postgres", "missing_postgres"]
-
 _USER = "postgres"
 
 

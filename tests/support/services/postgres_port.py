@@ -20,8 +20,6 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.stores.location import locate_lake
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["PostgresPort", "serve_postgres"]
-
 
 @dataclass(frozen=True)
 class PostgresPort:

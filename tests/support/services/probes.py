@@ -13,8 +13,6 @@ from tests.support.ports import free_port
 from tests.support.processes import Product
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["OK", "TIMEOUT_S", "ProbedService", "parse_json_log", "probe"]
-
 OK = (200, "ok")
 TIMEOUT_S = 25
 """While the log is down, one iteration of a bridge waits for several requests of 5 s each."""

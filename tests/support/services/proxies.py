@@ -12,8 +12,6 @@ from tests.support.processes import ROOT
 from tests.support.required import NGINX_STREAM_MODULE, nginx_binary, requires
 from tests.support.wait import until
 
-__all__ = ["PROXY_PASSWORD", "PROXY_SOURCE", "run_single_port", "run_tinyproxy"]
-
 PROXY_PASSWORD = "plum-kettle-7"  # noqa: S105 - of a proxy that the test starts
 PROXY_SOURCE = "127.0.0.2"
 """The address from which tinyproxy connects."""

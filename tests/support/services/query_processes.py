@@ -12,16 +12,6 @@ import psutil
 from lake.query.confined import pool
 from lake.query.engine import QueryLimits, stream_query
 
-__all__ = [
-    "NO_LANDLOCK",
-    "NO_MAPPING_LIMIT",
-    "NO_MEMORY_WATCH",
-    "NO_SQL_CHECKS",
-    "altered_processes",
-    "list_query_processes",
-    "start_query_processes",
-]
-
 # A system call that does not exist fails as Landlock's do on an old kernel.
 NO_LANDLOCK = "landlock._CREATE_RULESET = 9999"
 NO_MAPPING_LIMIT = "memory_limit.limit_mappings = lambda: None"

@@ -30,21 +30,6 @@ from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S
 
-__all__ = [
-    "Mailbox",
-    "WebServer",
-    "export",
-    "list_answers",
-    "load_receiver",
-    "mail_server",
-    "make_batch",
-    "message",
-    "send",
-    "server_tls",
-    "trial",
-    "web_server",
-]
-
 
 def load_receiver(folder: Path, text: str) -> Receiver:
     """Write `edgewater.toml` with `text` as the body of `[to.me]`, and return that receiver."""

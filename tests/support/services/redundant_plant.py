@@ -13,8 +13,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.cluster_network import LAKE, ClusterNetwork
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["DEVICES", "RedundantPlant"]
-
 DEVICES = ("pump-2", "pump-1")
 """One for each of the two partitions."""
 

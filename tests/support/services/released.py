@@ -19,8 +19,6 @@ from tests.support.required import requires
 from tests.support.services.released_wheels import unpacked_release
 from tests.support.wait import until
 
-__all__ = ["released_environment", "released_program", "run_by", "runs_release", "wheel_of"]
-
 
 def released_program(commit: str) -> Path:
     """Return the folder with the packages of that release. Tests share it, and must not change it."""

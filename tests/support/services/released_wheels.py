@@ -14,18 +14,6 @@ from pathlib import Path
 from edgewater_server.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 
-__all__ = [
-    "LATEST_RELEASE",
-    "RELEASES",
-    "RELEASES_FOLDER",
-    "WITHOUT_DEPLOYMENTS",
-    "WITHOUT_REMOTE_UPGRADES",
-    "export_source",
-    "missing_history",
-    "released_wheel",
-    "unpacked_release",
-]
-
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/expected.json")))
 """The commit of each release, which is also the name of its folder in tests/compatibility/releases."""

@@ -13,8 +13,6 @@ from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.wait import until
 
-__all__ = ["RunningStack"]
-
 
 class RunningStack:
     """An `edgewater up` process on one directory. It can be started repeatedly."""

@@ -17,8 +17,6 @@ from tests.support.processes import ROOT
 from tests.support.services.minio_server import S3Server
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["SeaweedFs", "missing_seaweedfs", "seaweedfs_binary"]
-
 _OTHER_PORTS = ("s3.port.grpc", "filer.port", "filer.port.grpc", "volume.port", "volume.port.grpc")
 
 

@@ -9,8 +9,6 @@ from edgewater_server.kafka.server_properties import KafkaNode
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 
-__all__ = ["PASSWORD", "REQUEST_BYTES_MAX", "SESSION_S", "SecuredKafka"]
-
 PASSWORD = "hush;Key=4711/+"  # noqa: S105 - for a server that the test starts
 REQUEST_BYTES_MAX = 1_000_000
 SESSION_S = 15.0

@@ -19,8 +19,6 @@ from edgewater_server.listener import open_listener
 from edgewater_server.web_server import WebServer
 from tests.support.wait import until
 
-__all__ = ["PASSWORD", "USER", "ServedConsole", "serve_console"]
-
 USER = "anna"
 PASSWORD = "plum:kettle nörth"  # noqa: S105 - for tests; the colon and the umlaut have to survive basic authentication
 

@@ -22,8 +22,6 @@ from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import DEADLINE_S
 
-__all__ = ["EmbeddedLog", "EmbeddedMqtt", "Kafka", "Server", "Services", "embedded_services", "real_services"]
-
 
 class Server(Protocol):
     """The interface of all test servers. A restarted server uses the same address."""

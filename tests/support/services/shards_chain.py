@@ -20,8 +20,6 @@ from tests.support.forked import run
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["PARTITIONS", "ROWS", "ReadingsDevice", "ShardsChain"]
-
 PARTITIONS = 3
 ROWS = 3
 _PACE_S = 0.1

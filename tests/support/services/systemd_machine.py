@@ -17,8 +17,6 @@ from tests.support.services.container_images import systemd_image
 from tests.support.services.containers import Container, Podman
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["SystemdMachine", "counter_function", "read_counted_rows"]
-
 _COUNTER = """
 import itertools, time
 from edgewater import every

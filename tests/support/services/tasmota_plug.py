@@ -7,8 +7,6 @@ from typing import Any
 
 from tests.support.services.mqtt_client import MqttClient
 
-__all__ = ["TASMOTA_MAPPING", "TasmotaPlug", "format_plug_control"]
-
 TASMOTA_MAPPING = '[[mappings]]\nname = "tasmota"\npreset = "tasmota"\ntopic = "stat/+/POWER"\n'
 
 

@@ -13,8 +13,6 @@ from tests.support.fakes.worker_fakes import readings_message
 from tests.support.processes import Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["KEYED_JOB", "identities", "join_step_group", "send_through_pipeline"]
-
 ROWS = 3
 KEYED_JOB = """
 from edgewater import Job

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["Machine", "missing_machines", "open_machine", "two_machines"]
-
 HOSTS = {"server": "10.77.0.1", "device": "10.77.0.2"}
 
 

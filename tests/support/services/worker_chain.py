@@ -20,8 +20,6 @@ from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
-__all__ = ["PARTITIONS", "Chain"]
-
 PARTITIONS = 4
 SESSION_TIMEOUT_S = 2
 

@@ -24,16 +24,6 @@ from edgewater.text.plurals import count_of
 
 from .evidence import Evidence, list_names, option_answer
 
-__all__ = [
-    "check_bad_quality",
-    "check_dropped_signs",
-    "check_lost_versions",
-    "check_missing_words",
-    "check_thousands",
-    "check_times_in_lists",
-    "check_words_as_numbers",
-]
-
 _MARKS_SHOWN = 4
 _GROUP = re.compile(r"(?<=9)[^9eE](?=999(?!9))")
 _GROUPS_MAX = 4

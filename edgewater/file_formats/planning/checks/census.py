@@ -20,8 +20,6 @@ from edgewater.file_formats.reading.encodings import open_text
 from edgewater.file_formats.reading.number_formats import cell_shape, is_number
 from edgewater.file_formats.reading.spreadsheet_rows import excel_sheets
 
-__all__ = ["TextCensus", "count_digits", "count_json_leaves", "count_text", "leaf_kind"]
-
 _LINES_ABOVE_MAX = 1000
 _LINE_CHARACTERS_MAX = 4096
 _KEYS_MAX = 10_000

@@ -15,8 +15,6 @@ from edgewater.text.date_formats import DAY_US
 from .evidence import Evidence
 from .row_sample import HOUR_US, Row
 
-__all__ = ["check_end_of_day", "check_fractions_of_seconds", "check_swapped_dates", "check_twelve_hour_clock"]
-
 _AS_WRITTEN = "take the times as they are written"
 _BELOW_MICROSECONDS = re.compile(r"\d[.,:]\d{6}0*[1-9]")
 _SHORT_FRACTION = re.compile(r"(?<![\d:/.-])\d\d?:\d\d:\d\d:(?!0+\b)(\d\d?)(?!\d)")

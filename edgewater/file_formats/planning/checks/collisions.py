@@ -27,8 +27,6 @@ from .evidence import Evidence, option_answer
 from .row_sample import HOUR_US, Row
 from .times import ZONE_PLACEHOLDER, are_at_midnight, finer_time_answers
 
-__all__ = ["check_collisions", "check_mixed_series", "check_repeated_hour", "check_sources_left_out"]
-
 _RARE_SHARE = 0.02
 _MINUTE_US = 60_000_000
 _TIME_PART = re.compile(r"\b(min|minutes?|sec|seconds?|period|interval|slot|hh|hr|he|hhmm|hr ?mn|doy|am pm|ampm)\b")

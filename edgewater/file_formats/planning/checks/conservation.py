@@ -17,8 +17,6 @@ from .census import count_json_leaves, leaf_kind
 from .evidence import Evidence, list_names, option_answer
 from .row_sample import Row
 
-__all__ = ["check_columns_left_out", "check_content_outside_rows", "check_unreadable_rows"]
-
 _LARGE_SHARE = 0.05
 _FEW_ROWS = 2
 """So many rows may be damaged in any file, for example the first and the last."""

@@ -18,8 +18,6 @@ from edgewater.file_formats.reading.reader import CellCache
 from .census import TextCensus, count_text
 from .row_sample import Row, RowSample
 
-__all__ = ["CHECK_NAMES", "Evidence", "list_names", "option_answer"]
-
 CHECK_NAMES = ("extremes", "header", "left-out", "same-time", "series", "texts", "times")
 """The values of `--accept`."""
 _NAMES_SHOWN = 6

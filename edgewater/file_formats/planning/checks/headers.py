@@ -15,8 +15,6 @@ from edgewater.file_formats.reading.number_formats import split_unit
 from .evidence import Evidence, list_names, option_answer
 from .times import are_at_midnight
 
-__all__ = ["check_header", "check_times_as_names"]
-
 _COUNTS_OF_PERIODS = {12, 23, 24, 25, 28, 29, 30, 31, 46, 48, 50, 92, 96, 100, 144, 288}
 """The numbers of months in a year, days in a month and intervals in a day."""
 _NEAR_LINES = 4

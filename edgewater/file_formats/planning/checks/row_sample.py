@@ -20,8 +20,6 @@ from edgewater.text.date_formats import DAY_US
 
 from .census import count_digits
 
-__all__ = ["HOUR_US", "Row", "RowSample"]
-
 HOUR_US = DAY_US // 24
 CELLS_MAX = 100_000
 ROWS_MAX = 4096

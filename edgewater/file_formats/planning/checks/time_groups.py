@@ -6,8 +6,6 @@ from edgewater.errors import quote_value
 
 from .evidence import Evidence, list_names, option_answer
 
-__all__ = ["check_time_groups"]
-
 
 def check_time_groups(evidence: Evidence) -> None:
     """Ask before values get the times of another column than the one in front of them."""

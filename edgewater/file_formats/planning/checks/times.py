@@ -25,16 +25,6 @@ from edgewater.text.date_formats import AMBIGUOUS_ZONES, DAY_US, parse_utc_offse
 
 from .evidence import Evidence, option_answer
 
-__all__ = [
-    "ZONE_PLACEHOLDER",
-    "are_at_midnight",
-    "check_stated_zone",
-    "check_time_columns",
-    "check_times_side_by_side",
-    "check_years",
-    "finer_time_answers",
-]
-
 ZONE_PLACEHOLDER = Answer(option="--timezone ZONE", field="timezone", meaning="the zone, such as Europe/Paris")
 _YEAR_US = 365 * DAY_US + DAY_US // 4
 _PAST_US = 30 * _YEAR_US

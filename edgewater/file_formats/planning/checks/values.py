@@ -19,8 +19,6 @@ from edgewater.text.plurals import count_of
 from .evidence import Evidence, list_names, option_answer
 from .row_sample import Row
 
-__all__ = ["TotalRowError", "check_extreme_values", "check_numbers_as_texts", "check_total_row"]
-
 _WORDS_MAX = 8
 _MISSING_WORD = re.compile(
     r"m+|x+|-+|\*+|n/?[a-z]|no .*|not .*|bad.*|err.*|un(known|avail).*|invalid|.*timeout", re.IGNORECASE

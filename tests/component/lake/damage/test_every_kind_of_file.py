@@ -154,8 +154,8 @@ def test_every_file_and_every_documented_path_has_a_kind(original):
     files = [type(path)(generalize(path.relative_to(original))) for path in original.rglob("*") if path.is_file()]
     assert [file for file in files if not any(map(file.match, patterns))] == []
 
-    constants = {value for name, value in vars(paths).items() if name in paths.__all__ and isinstance(value, str)}
-    folders = constants - {paths.SUMMARY_PREFIX}
+    constants = {value for name, value in vars(paths).items() if name[0].isupper() and isinstance(value, str)}
+    folders = constants - {paths.SUMMARY_PREFIX, paths.PARTIALS_SUFFIX}
     assert [folder for folder in folders if not any(folder in kind.pattern for kind in KINDS.values())] == []
 
 

@@ -18,8 +18,6 @@ from stream_jobs.kafka_compression import decompress_records
 
 from .log_records import make_batch, sync
 
-__all__ = ["COMPACTED", "Clock", "Kept", "World", "read_all", "world_in"]
-
 COMPACTED = {"cleanup.policy": "compact", "segment.bytes": "4096", "min.cleanable.dirty.ratio": "0"}
 Kept = dict[int, tuple[bytes | None, bytes | None]]
 """Offset -> (key, value)."""

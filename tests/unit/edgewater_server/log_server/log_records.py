@@ -11,8 +11,6 @@ import crc32c
 from edgewater_server.log_server.partition import LogPartition, SegmentUsage, SyncJob
 from stream_jobs.kafka_compression import compress_records
 
-__all__ = ["make_batch", "make_partition", "sync", "zigzag"]
-
 
 def zigzag(value: int) -> bytes:
     """Encode a zigzag varint."""
