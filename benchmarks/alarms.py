@@ -22,8 +22,6 @@ The time runs from the kill until the webhook has the next alarm. `--kafka` puts
 The exit status is 1 if a notification is missing or duplicated.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -9,8 +9,6 @@ The exit status is 1 if a test fails, or if a measurement is missing or above it
 skipped for lack of Mosquitto or of a small disk count as missing.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

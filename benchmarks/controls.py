@@ -18,8 +18,6 @@ It counts the CPU time of all processes, and the alarm service's commits and wri
 The exit status is 1 if a plug misses a command, or gets one while it is calm.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

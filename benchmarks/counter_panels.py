@@ -19,8 +19,6 @@ and as a table, to which a worker's maintenance switches such a lake. The other 
 `--folder` keeps the lakes, and uses them again. The exit status is 1 if a total, a mean or a fix is not the true one.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -19,8 +19,6 @@ Then `--displays` wall displays, each with a range of its own, refresh once a se
 an SQL query is timed without and with them.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

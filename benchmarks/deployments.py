@@ -19,8 +19,6 @@ simulated clock (support/large_fleet.py). It takes about half an hour, and so ru
 The exit status is 1 unless every device ends with the last revision and every file has its digest.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -14,8 +14,6 @@ larger lake, while a minute of new rows is not refreshed yet. The aim is under 1
 All figures are medians, without the self-check. The exit status is 1 if a table differs from its query.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import shutil

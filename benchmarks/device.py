@@ -6,8 +6,6 @@ The baseline for the wire format is one JSON object per reading. The results com
 say nothing about an ARM board.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

@@ -8,8 +8,6 @@ and five readings. Memory is what Python reports as allocated, and time is CPU t
 presence in the log. The exit status is 1 if a component has lost a device.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

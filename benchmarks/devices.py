@@ -13,8 +13,6 @@ devices connect within `--connect-s`, the benchmark reports how many did and con
 Acknowledgements must arrive within `--drain-s`. The broker needs one file descriptor per device.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

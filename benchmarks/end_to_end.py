@@ -12,8 +12,6 @@ medians, ratios, CPU seconds per million readings and each process's peak memory
 The exit status is 1 unless the lake holds every row that the spool accepted exactly once.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

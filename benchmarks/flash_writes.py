@@ -10,8 +10,6 @@ to be in the spool or acknowledged. The bytes sent are those of the batches, wit
 No SD card was measured. Inside a card, a small write sometimes costs a whole erase block.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

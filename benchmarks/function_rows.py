@@ -9,8 +9,6 @@ The delay is the time from a function's return to the call of its reader, in a r
 of `agent install`, no broker, and a spool that another function has filled.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import statistics

@@ -6,8 +6,6 @@ The routing strategies are then measured on eight simulated devices, of which on
 status is 1 if the example's response is wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -8,8 +8,6 @@ protocol, in a loop that does nothing else. An earlier release imports the same 
 status is 1 if a reading is missing or stored twice.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

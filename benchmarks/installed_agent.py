@@ -12,8 +12,6 @@ oldest reading that never arrives until the fault. The delay ends when a fake br
 Traffic is TCP payload without TLS.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -15,8 +15,6 @@ lake exactly once. The others only count and write nothing.
 The exit status is 1 if Edgewater's means are wrong or a peer misses messages. A run times out after TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

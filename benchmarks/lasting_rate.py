@@ -40,8 +40,6 @@ The exit status is 1 unless readings, minutes, hours and alarms agree with what 
 A rate that is not held does not change it.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -6,8 +6,6 @@ Each device has five readings, and sends them every 15 minutes at a time of its 
 summary. Both versions read the same lake, and take turns. The exit status is 1 if their results differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -16,8 +16,6 @@ has run once, and has 1,000 exported rows. Memory is the sum of the processes' p
 The exit status is 1 if a reading is missing or doubled, or a row is exported again.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

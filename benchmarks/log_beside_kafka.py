@@ -11,8 +11,6 @@ records (per GB for large ones), startup time and memory.
 The exit status is 1 unless each server returns exactly the produced records, in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import struct

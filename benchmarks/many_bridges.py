@@ -17,8 +17,6 @@ bridge is then killed. The table has the standby's CPU time until it has stored 
 The exit status is 1 unless a worker then finds each reading once.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

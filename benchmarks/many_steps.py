@@ -18,8 +18,6 @@ All times are medians in CPU time. The exit status is 1 if a step misses a row, 
 the release has other keys or hashes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

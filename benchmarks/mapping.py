@@ -14,8 +14,6 @@ The exit status is 1 unless Kafka holds each published value exactly once. At mo
 and a run times out after 120 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -20,8 +20,6 @@ its own broker and log, and they take turns. The ratio is the median of the pair
 The exit status is 1 unless both programs store each value exactly once. A run times out after 120 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import selectors
 import shutil

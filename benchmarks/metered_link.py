@@ -22,8 +22,6 @@ NAT's timeouts and the agent's keep-alive steps by 5, so an interval has the sam
 fast without a NAT, which shows only that the benchmark works.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -16,8 +16,6 @@ With TLS, clients have certificates and the access rules apply. The clients spea
 their own cost low. The benchmark fails if a message is lost.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -16,8 +16,6 @@ figures of `up` are the CPU time of all its processes, and the peak of the large
 The exit status is 1 if a result is wrong. A full run takes about half an hour and 1 GB of disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -8,8 +8,6 @@ Ten cameras take pictures of 200 kB, which are committed in files of 2 MB, as a 
 changed, or if compaction needs more than MEMORY_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -10,8 +10,6 @@ includes the client's decoding. The first run is not counted.
 The exit status is 1 if the answers differ. The run needs PostgreSQL (apt-get install postgresql).
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -11,8 +11,6 @@ with a text that has not been checked yet. Its ratio is to the same query when i
 The exit status is 1 if the results differ. The run needs 0.5 GB of disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

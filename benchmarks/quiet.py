@@ -15,8 +15,6 @@ random times.
 The exit status is 1 if the lake has fewer rows than were produced.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 python benchmarks/remote_lake.py [--quick]      Exits with status 1 if a result differs from the local lake's.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -14,8 +14,6 @@ The output has the requests per minute, and their price at Amazon's rates for us
 lake or the table of a step lacks rows.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -6,8 +6,6 @@ Each figure is from a new process, and includes its start. An export is `edgewat
 DuckDB copies the same rows from a Parquet file. The two take turns, and the ratio is the median of the pairs.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

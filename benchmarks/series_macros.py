@@ -11,8 +11,6 @@ first   The fixed cost of calling one macro, on an hour's readings: in the proce
 large   Queries of many readings. The figure is the lowest of the runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

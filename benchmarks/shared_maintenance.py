@@ -21,8 +21,6 @@ and it is best near `--rate`, because some costs are per file. `lasting_rate.py`
 The exit status is 1 unless each lake's readings, minutes and hours agree with what was written.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import math

@@ -7,8 +7,6 @@ Every device is an agent that sends health reports. The benchmark builds one com
 it as a reader does, without a log in between. The exit status is 1 if the reader's list differs from the bridge's.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -10,8 +10,6 @@ start of the second process. The aims are 1.6 times the speed, with fewer than a
 A run takes about two minutes and needs two idle cores. The exit status is 1 unless each row has exactly one result.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -23,8 +23,6 @@ its own batches, with its own certificate.
 The exit status is 1 if a reading is missing or duplicated.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import shutil

@@ -6,8 +6,6 @@ Both consoles run at once and get each query in turn, so that the machine's load
 same text every time, and "new" has another constant each time. The exit status is 1 if their results differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

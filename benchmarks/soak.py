@@ -17,8 +17,6 @@ The exit status is 1 if a reading or a job's result is missing or duplicated, a 
 console failed to answer, or compaction stopped. A failed run keeps its data directory.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client
@@ -194,7 +192,7 @@ class Stack:
         names = self.name_processes()
         try:
             return names, measure_memory_mb(names)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return None
 
     def look_at_console(self, device: str) -> list[str]:
@@ -221,7 +219,7 @@ def read_anonymous_mb(pid: int) -> float:
     """Return a process's resident memory that no file backs, or 0 if it has ended."""
     try:
         found = re.search(r"^RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return int(found[1]) * 1024 / 1e6 if found else 0.0
 
@@ -230,7 +228,7 @@ def count_open_files(pid: int) -> int:
     """Return the number of a process's file descriptors, or 0 if it has ended."""
     try:
         return len(list(Path(f"/proc/{pid}/fd").iterdir()))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
 
 

@@ -15,8 +15,6 @@ remains of the small run is the cost of the start. The figures are medians of `-
 `--peers` names a Python interpreter with the other two (see `jobs.py`). The exit status is 1 if any results are wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

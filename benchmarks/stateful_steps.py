@@ -12,8 +12,6 @@ to it. Bytewax has its input and output in memory, which favours it. It runs wit
 The exit status is 1 if a program misses rows or results.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import json

@@ -15,8 +15,6 @@ show. The programs take turns, and the output shows medians.
 The exit status is 1 unless every message is acknowledged, and each reading is stored exactly once.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -7,8 +7,6 @@ stores the hours, and stores the minutes if the readings are dense. The last lin
 `readings_1m`. The sizes are those of the live data files; replaced ones are deleted after an hour.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

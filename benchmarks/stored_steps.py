@@ -9,8 +9,6 @@ step in one process. The rerun has another model, so it replaces every result. E
 The exit status is 1 if a table has other scores than the model gives.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -10,8 +10,6 @@ The peak memory is that of the process before DuckDB first runs.
 The exit status is 1 if the sums of the values differ.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import random

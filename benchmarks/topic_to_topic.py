@@ -21,8 +21,6 @@ earlier commit, with `--release-rows`. Add `--release-job` for its job, which 0.
 The figures are medians of `--runs`. The exit status is 1 if an order is missing, doubled or changed.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

@@ -25,8 +25,6 @@ in any new lake, `readings_1m` is a view. With `--minutes-as-table` or `--releas
 The exit status is 1 if a table or an alarm is wrong, a service has restarted, or a process was killed for memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -3,8 +3,6 @@
 python benchmarks/wide_names.py [--quick]
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -14,8 +14,6 @@ DuckDB. Startup is compared with an empty directory.
 The exit status is 1 if a result is wrong. The run takes about half an hour and 5 GB of disk, which is freed afterwards.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import subprocess

@@ -4,8 +4,6 @@ The pages use nothing that only Sphinx understands. The hook below adds that whi
 comes from the lists in the index pages, and a block's `title=` becomes its caption.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The server-side services (console, alarms, gateway, brokers), and the supervisor that runs them as a stack."""
 
-from __future__ import annotations
-
 from edgewater.import_guard import import_own_package
 
 for _package in ("edge_agent", "lake", "stream_jobs"):

@@ -1,7 +1,5 @@
 """Drive connections to several MQTT brokers from an asyncio event loop, for the gateway and the controller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

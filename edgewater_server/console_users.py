@@ -14,8 +14,6 @@ had users never opens by losing them. The empty file `console-had-users` keeps i
 Limits: USERS_MAX users. Verifying a password takes 16 MiB, and half a second on a small CPU.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

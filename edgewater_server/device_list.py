@@ -3,8 +3,6 @@
 This is the one place that decides a device's state. The console's pages and `edgewater devices` only show it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from datetime import datetime

@@ -3,8 +3,6 @@
 A service of `up` can also hand the socket to the small process that waits for its next client (see `on_demand.py`).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

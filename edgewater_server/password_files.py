@@ -10,8 +10,6 @@ Guarantees: a file is replaced atomically and durably, and only its owner can re
 Limits: hashing a password takes 16 MiB.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Decide when to give up on a service that is starting: only after a whole timeout without progress."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 BUSY_SHARE = 0.1

@@ -7,8 +7,6 @@ Limits: all connections of a server read into one buffer. OpenSSL's own buffers 
 small pieces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

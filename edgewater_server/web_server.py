@@ -6,8 +6,6 @@ Limits: asyncio ends a TLS handshake after 60 s. On a server that `expects_sign_
 ANONYMOUS_TIMEOUT_S for each request and its response, until the app calls `scope["state"]["mark_signed_in"]()`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from collections.abc import Iterator

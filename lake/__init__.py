@@ -4,8 +4,6 @@ The exported names are imported on first use, so that the command line can print
 deltalake and duckdb.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

@@ -23,8 +23,6 @@ Example:
     >>> folder.cleanup()
 """
 
-from __future__ import annotations
-
 import os
 
 from edgewater.errors import StopError

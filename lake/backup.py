@@ -9,8 +9,6 @@ Guarantees: `lake.json`, which makes a folder a lake, is written last.
 Limits: a copy that takes longer than `snapshots_kept_s` may find a file deleted, and raises FileGoneError.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Container, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The class `Lake`: the handle that `edgewater.open()` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property

@@ -4,8 +4,6 @@ The record is the state of a consumer position, so backups contain it and earlie
 history: an earlier snapshot is read in today's zone.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.settings.project import read_project_timezone

@@ -7,8 +7,6 @@ Limits: SENDERS_MAX senders are tracked, and the least recently seen one is evic
 ALARMS_AT_ONCE alerts is allowed, then one per ALARM_INTERVAL_S / ALARMS_AT_ONCE.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from edgewater.protocol.dead_letter_records import TokenBucket

@@ -10,8 +10,6 @@ cut off, all stay. A member that reports nothing keeps its share, and nobody yie
 Limits: a link is broken once it has failed for BROKEN_AFTER_S, and until it has worked for HEALED_AFTER_S.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -11,8 +11,6 @@ Paths and endpoints are not compared, because they differ between containers. A 
 lake. It is noticed only by a service that starts while the group is stable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -9,8 +9,6 @@ Compression writes what every client can read: Xerial framing with 32 KiB blocks
 https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md.
 """
 
-from __future__ import annotations
-
 import functools
 import gzip
 import io

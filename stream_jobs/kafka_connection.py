@@ -4,8 +4,6 @@ The section has no command-line options, because every user of a machine can rea
 Kafka library.
 """
 
-from __future__ import annotations
-
 import functools
 import ssl
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Leave the lake in order at the end of a process that has written to it."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Limits: a probe is one HEAD request every INTERVAL_S, and a write after a reques
 member without a partner makes none.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -3,8 +3,6 @@
 A status file may be stale, in which case nothing listens at the address that it gives.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Create the Kafka client and producer of a service that appends to the message log: a bridge or a mapping."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 The functions import psutil themselves, because commands that need no extra, such as `mqtt run`, import this module.
 """
 
-from __future__ import annotations
-
 
 def memory_bytes(pid: int) -> int | None:
     """Return the resident memory of a process, or None if it is unavailable."""
@@ -12,7 +10,7 @@ def memory_bytes(pid: int) -> int | None:
 
     try:
         return int(psutil.Process(pid).memory_info().rss)
-    except (psutil.Error, OSError):  # psutil passes on errors such as too many open files.
+    except psutil.Error, OSError:  # psutil passes on errors such as too many open files.
         return None
 
 
@@ -22,6 +20,6 @@ def read_cpu_time_s(pid: int) -> float:
 
     try:
         times = psutil.Process(pid).cpu_times()
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return 0.0
     return float(times.user + times.system)

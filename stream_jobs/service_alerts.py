@@ -5,8 +5,6 @@ Their JSON keys say "alarm", because releases stored them so.
 Limits: all alerts are counted, but only the last ALERTS_MAX are kept. Only a `DataLoss` outlasts the process.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Sequence

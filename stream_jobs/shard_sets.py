@@ -1,7 +1,5 @@
 """Write and read sets of shards: as ranges in settings and statuses, and as bitmaps in the bridges' consumer group."""
 
-from __future__ import annotations
-
 from edgewater import limits
 from edgewater.errors import SettingsError, quote_value
 

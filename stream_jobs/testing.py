@@ -1,7 +1,5 @@
 """Test a job without any service: feed it rows, then inspect its tables and dead letters."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Fixtures and hooks for all tests: servers, seeds, deadlines and printed figures."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

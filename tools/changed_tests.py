@@ -8,8 +8,6 @@ The nearest tests are those that import a changed file, and the unit and compone
 Indirect imports are not followed, because they lead to almost half of all tests. So this does not replace `.ci/run`.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import os

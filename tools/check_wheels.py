@@ -6,8 +6,6 @@
 The result depends on the package index, so a weekly workflow and the release run this, and `.ci/run` does not.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

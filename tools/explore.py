@@ -6,8 +6,6 @@ No search starts after the time is up. The first failure ends the run and prints
 Add its seed to the test with `@pytest.mark.seeds(NUMBER)`, so that every later run tries it.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import secrets

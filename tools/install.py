@@ -7,8 +7,6 @@ uv does the work, because it downloads and unpacks in parallel. It gets pip's in
 Where uv cannot be installed or cannot reach the index, pip installs the lock file.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import subprocess

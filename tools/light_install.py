@@ -10,8 +10,6 @@ run in the development environment.
 It prints the installed size in MB and the agent's PSS, and exits with status 1 if either exceeds its limit.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -11,8 +11,6 @@ A mutation is caught if a test fails or the tests hang, provided that they pass 
 any other way, such as by refusing its arguments, there is no verdict. A mutation that survives may show a missing test.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import os

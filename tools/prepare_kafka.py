@@ -5,8 +5,6 @@
 It is safe to repeat. If a prerequisite is missing, it does nothing, and the tests that need Kafka report the reason.
 """
 
-from __future__ import annotations
-
 import logging
 import tempfile
 from pathlib import Path

@@ -11,8 +11,6 @@ of the project's files and the seed, so a second run does only what failed or is
 or test file.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

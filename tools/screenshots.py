@@ -6,8 +6,6 @@ The bakery has nothing that moves, so three simulated vans are imported for the 
 It takes about two minutes, needs Chromium, and leaves only the files in docs/images behind.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import os

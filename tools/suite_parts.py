@@ -3,8 +3,6 @@
 The folder and the marker `extended` decide when a test runs, so a new test or feature needs no entry here.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ An edit to a Markdown page or a test file outdates the parts that have read it.
 Any other change outdates all parts, and so does a new, renamed or deleted file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

@@ -3,8 +3,6 @@
 The times in suite_times.json need only be roughly right. `python -m tools.run_suites --save-times` updates them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path

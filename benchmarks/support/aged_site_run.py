@@ -4,8 +4,6 @@ The stored query has processed the history before the limit applies, as it would
 only new rows. The limit counts the cached pages of the lake, and those of an installation that `--python` names.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

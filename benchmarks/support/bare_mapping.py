@@ -7,8 +7,6 @@ or rejected. gmqtt has no public API for delayed acknowledgement, so one private
 `ready`, and then `done` when all messages are acknowledged. It times out after TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

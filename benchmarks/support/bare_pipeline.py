@@ -3,8 +3,6 @@
 end_to_end.py starts one process for each. There is no delivery guarantee, so a kill loses data in flight.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

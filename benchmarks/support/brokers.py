@@ -1,7 +1,5 @@
 """Configure MQTT brokers that run outside `edgewater up` and drop nothing of a burst."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

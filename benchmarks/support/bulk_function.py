@@ -4,8 +4,6 @@ Each call returns one batch of BULK_ROWS rows, regardless of the agent's `batch_
 up.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Encode a burst of numbered readings in each program's format."""
 
-from __future__ import annotations
-
 import time
 from array import array
 from collections.abc import Iterator

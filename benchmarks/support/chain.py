@@ -5,8 +5,6 @@ with chain("real", folder) as running:      # Mosquitto and Apache Kafka; or "em
     running.landed()                        # readings that a query sees
 """
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Iterator

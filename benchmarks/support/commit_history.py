@@ -11,8 +11,6 @@ real commits and a manual clock:
 The Delta logs are cleaned by the times of their files, so those are set to the manual clock too.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Run `edgewater up` with its default settings in a new folder, from this code or from another commit."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Each device has its own certificate and TLS connection. It paces its requests wi
 an agent, and checks each file against its digest. It keeps only the digests, checks no signature and runs no function.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

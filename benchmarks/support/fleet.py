@@ -5,8 +5,6 @@ previous year. Large transactions give a few files sorted by device, as after co
 their aggregates are in memory at a time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The kernel's PSS divides a library's pages among all processes that map it, so i
 same installation. Here a page of a file is divided only among the processes of the group.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import re

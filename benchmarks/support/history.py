@@ -10,8 +10,6 @@ compaction plan, so each row is written once. The transaction log and the Delta 
 One file's rows are in memory at a time, which takes about 1 KB a row.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Forward sensors' JSON from MQTT to InfluxDB twice a second: `influx_forwarder.py MQTT_PORT HTTP_PORT`."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import sys

@@ -5,8 +5,6 @@
 `benchmarks/mapping.py` runs this with the packages of the checkout or of a release in PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Simulate sensors that publish JSON, with the options and the readings of simulated_devices.py."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

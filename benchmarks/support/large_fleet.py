@@ -7,8 +7,6 @@ the result is that of a core of its own, whatever the machine's load.
 The devices report, download and try the release as often and as long as agents do, and `edgewater deploy` follows.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import os

@@ -3,8 +3,6 @@
 These devices send no hello, and the broker's PUBACK is their only acknowledgement.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

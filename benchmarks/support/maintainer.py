@@ -4,8 +4,6 @@ The process has the code of the checkout or of a release. It reads a request fro
 with a line of JSON. Its steps are not throttled.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

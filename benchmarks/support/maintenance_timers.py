@@ -6,8 +6,6 @@ As a program, it runs that command of `edgewater`, and keeps the totals in FILE 
 maintenance thread, because the other threads write rows.
 """
 
-from __future__ import annotations
-
 import json
 import runpy
 import sys

@@ -1,7 +1,5 @@
 """Shared benchmark helpers: CPU time and memory from /proc (Linux only), percentiles and table formatting."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
@@ -39,7 +37,7 @@ def usage(pid: int) -> Usage:
         stat = Path(f"/proc/{pid}/stat").read_text()
         status = Path(f"/proc/{pid}/status").read_text()
         rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return Usage(0.0, 0.0)
     fields = stat.rpartition(")")[2].split()
     peak = re.search(r"^VmHWM:\s+(\d+)", status, re.MULTILINE)
@@ -54,7 +52,7 @@ def descendants(pid: int) -> list[int]:
     for task in Path(f"/proc/{pid}/task").glob("*/children"):
         try:
             children = [int(child) for child in task.read_text().split()]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         for child in children:
             found += [child, *descendants(child)]

@@ -5,8 +5,6 @@ group is changed. The limit covers the group's page cache, but not pages that an
 of shared libraries (see `evict_cached_files()`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Sequence

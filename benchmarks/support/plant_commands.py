@@ -1,7 +1,5 @@
 """Measure the commands that a plant's staff run each day, and check their answers against the history."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, date, datetime, time, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measure a plant's services under `edgewater up`, and check their results against the history."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """The project of a small plant with a history: its files, its truth, and the commands and services that run in it."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

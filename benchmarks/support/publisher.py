@@ -1,7 +1,5 @@
 """Publish a burst from one connection, with so little work that the broker sets the rate."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import select

@@ -9,8 +9,6 @@ time of day, and a time of receipt. They end at the last midnight (UTC), and are
 One file's rows are in memory at a time, which takes about 50 MB for each day.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -1,7 +1,5 @@
 """Measure how long rows take until a query sees them, without queries that would compete with the services."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -3,8 +3,6 @@
 Message n comes from device n % devices, and the messages of a device are one second apart.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

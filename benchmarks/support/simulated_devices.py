@@ -10,8 +10,6 @@ acknowledged. It repeats its hello after STALL_S without progress and reconnects
 HANDSHAKES connections are opened at once. The process waits up to `--drain-s` after the last batch.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json
@@ -270,7 +268,7 @@ class Fleet:
                     _, made = await asyncio.wait_for(
                         loop.create_connection(lambda: self._connection_type(device), *self._address), 10
                     )
-                except (OSError, TimeoutError):
+                except OSError, TimeoutError:
                     self.refused += 1
                     await asyncio.sleep(1 + self._random.random())
                     continue

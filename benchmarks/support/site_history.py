@@ -6,8 +6,6 @@ The hundred rooms have a temperature every 15 minutes, and twelve meters have a 
 million readings a year. At the live rate, the rooms alone would have 315 million, which take hours to generate.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

@@ -1,7 +1,5 @@
 """The load of a typical site: a hundred MQTT sensors, and a browser that shows a dashboard."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

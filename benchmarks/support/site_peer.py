@@ -3,8 +3,6 @@
 It has a continuous query and a dashboard's two queries, but no steps, alarms or web pages.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Run a typical site's project under `edgewater up`, check its results, and measure how late they are."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

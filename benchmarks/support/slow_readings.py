@@ -4,8 +4,6 @@ Messages are numbered from 0 in the order of their times, and everything in a me
 interval is a minute by default, so that `readings_1m` has as many rows as `readings`.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import cached_property

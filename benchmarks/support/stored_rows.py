@@ -1,7 +1,5 @@
 """Bring readings into one shape, so that what any program has stored can be compared with what was sent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Start Telegraf, and run it as a subscriber that writes MQTT messages to a Parquet file."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

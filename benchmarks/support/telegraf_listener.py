@@ -1,7 +1,5 @@
 """Run Telegraf as a server that takes line protocol over HTTP and appends it to a file."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from contextlib import ExitStack

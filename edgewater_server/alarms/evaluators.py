@@ -1,7 +1,5 @@
 """Run the evaluator of each kind of rule, and pass its results to the tracker."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Collection, Mapping

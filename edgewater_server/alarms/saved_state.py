@@ -3,8 +3,6 @@
 A restore leaves a mark in the lake, by which the service recognizes the state of a backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import partial

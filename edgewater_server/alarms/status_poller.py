@@ -1,7 +1,5 @@
 """Read the stack's status about once a second, and work out from it how far the workers have written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta

@@ -11,8 +11,6 @@ Guarantees: a backup gets its name only when it is complete, checked and synced.
 to those of the previous backup where these still match their checksums.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -4,8 +4,6 @@ Several stacks may share a folder. The lake's id tells unrelated stacks apart, b
 same lake id as its original, and both may be in use. `StackIdentity.owns` tells those apart.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -98,7 +96,7 @@ def _is_here_or_gone(origin: Path, here: Path) -> bool:
         return origin.samefile(here)
     except FileNotFoundError:
         return True
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 
@@ -120,7 +118,7 @@ def _read_summary(backup: Path) -> Manifest | None:
     try:
         manifest = read_manifest(backup)
         lake_id = manifest.lake_id or open_commits(backup / "lake").lake_id
-    except (EdgewaterError, OSError):
+    except EdgewaterError, OSError:
         return None
     return msgspec.structs.replace(manifest, lake_id=lake_id, folders={}, files={})
 

@@ -8,8 +8,6 @@ Limits: a journal from which nothing is taken for STUCK_AFTER_S is copied with i
 stack, together with the outbox.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

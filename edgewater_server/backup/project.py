@@ -7,8 +7,6 @@ Guarantees: a restore replaces no file, and writes only inside the project's fol
 settings come last, so the next restore finishes what an interrupted one has begun.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

@@ -8,8 +8,6 @@ The tables of a cluster's backup are left out if its bucket still has the lake, 
 that bucket (`surviving_lake.py`). So the project's files are restored first (`project.py`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -4,8 +4,6 @@ Spools and the mappings' outbox need no care, because deduplication knows their 
 number there. So it is left out if the lake shows that its mapping has continued on the first host after the backup.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -16,8 +16,6 @@ neither undoes a revocation nor lets a rotation leave anybody behind.
 Limits: there are at most TOKENS_MAX tokens. A holder gets at most one new certificate per renewal period.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import secrets

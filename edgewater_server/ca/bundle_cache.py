@@ -12,8 +12,6 @@ been damaged is built again.
 Limits: a build that has failed is not repeated for FAILURE_KEPT_S.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

@@ -4,8 +4,6 @@ Guarantees: after a crash, a folder has a complete CA or none. A CA that may hav
 replaced.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

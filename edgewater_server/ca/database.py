@@ -8,8 +8,6 @@ key of a device, the first and the last certificate stay for good. A transaction
 another process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

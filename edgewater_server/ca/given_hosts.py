@@ -8,8 +8,6 @@ The list is a setting in the CA's database, which is part of every backup.
 Limits: the GIVEN_HOSTS_MAX hosts that were given out last are kept.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import ssl

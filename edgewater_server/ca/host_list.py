@@ -6,8 +6,6 @@ no backup (see `stream_jobs/cluster/hosts.py`).
 Guarantees: the first host has its certificates for the other brokers before the list names a second host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

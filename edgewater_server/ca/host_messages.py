@@ -7,8 +7,6 @@ A host never states a name or an address for a certificate. The CA takes them fr
 Unknown fields are ignored, because hosts are upgraded one at a time.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Annotated

@@ -7,8 +7,6 @@ all. A refused request does not use up the token, and a request whose response w
 Limits: a cluster has at most FURTHER_HOSTS_MAX further hosts.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Sequence

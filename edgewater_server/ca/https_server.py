@@ -12,8 +12,6 @@ must finish within `request_timeout_s`, from the start of the handshake to the e
 a bundle.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import socket

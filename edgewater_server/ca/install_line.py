@@ -8,8 +8,6 @@ Guarantees: the token is not an argument of any process, because `echo` is built
 Limits: the device must reach the CA without a proxy.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from pathlib import Path

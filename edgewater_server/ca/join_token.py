@@ -4,8 +4,6 @@ A stack is the set of server processes that `edgewater up` runs, including the M
 (CA).
 """
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import dataclass
 from pathlib import Path

@@ -10,8 +10,6 @@ retried at the next refresh.
 Limits: a reload command times out after RELOAD_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import shlex

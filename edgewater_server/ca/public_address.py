@@ -1,7 +1,5 @@
 """Give devices another address than the server's own, such as that of a router which forwards its ports."""
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 

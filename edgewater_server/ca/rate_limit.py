@@ -6,8 +6,6 @@ Limits: failures are counted in memory, in windows of WINDOW_S. ADDRESSES_MAX ad
 last failure is oldest is evicted first.
 """
 
-from __future__ import annotations
-
 WINDOW_S = 60.0
 ADDRESSES_MAX = 10_000
 

@@ -14,8 +14,6 @@ useless without the key. A caller without the key learns only whether the certif
 Limits: only the CA of a stack knows the registry. Elsewhere, a retired device must also be revoked.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import ssl

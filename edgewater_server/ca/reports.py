@@ -1,7 +1,5 @@
 """Build the output of `edgewater ca list` and `edgewater ca rotate`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater.system.clock import format_utc_minute

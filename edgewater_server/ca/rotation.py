@@ -10,8 +10,6 @@ Everything keeps working between the steps, however long that takes. A device th
 certificate counts like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Create a password user for a small device (`edgewater enroll NAME --password`) and list its connection details."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.errors import RejectError

@@ -12,8 +12,6 @@ Guarantees: the file is replaced atomically, and a running embedded broker reloa
 Limits: there are at most USERS_MAX users. Verifying a password takes 16 MiB and about 50 ms.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

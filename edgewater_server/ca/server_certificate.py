@@ -7,8 +7,6 @@ Its files need no backup. They are recreated at each start, after two thirds of 
 the CAs or this machine's addresses change, or the clock goes back to before the certificate's start.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 import time

@@ -6,8 +6,6 @@ Limits: the folders are refreshed every REFRESH_INTERVAL_S, or 20 times per cert
 A jump of the clock by more than that causes a refresh at once.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

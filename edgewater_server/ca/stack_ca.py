@@ -1,7 +1,5 @@
 """Open the CA in a stack's data folder, which is created when it is first needed."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import time

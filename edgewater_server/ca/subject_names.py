@@ -4,8 +4,6 @@
 Device names cannot contain a colon, so a device called "bridge" cannot be mistaken for the bridge service.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -1,7 +1,5 @@
 """The CA's record of an enrollment token, and the dates between which one works. This module does no I/O."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ and the certificates of VERIFIED_BY_DEVICES. The latter state their time of issu
 time. Other certificates keep their dates, because browsers limit the validity and agents compute their renewal from it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import secrets
 import ssl
@@ -90,7 +88,7 @@ def parse_pem_certificate(pem: str) -> PresentedCertificate:
     """Parse a certificate as `parse_certificate` does. Raise DecodeError if `pem` is none."""
     try:
         return parse_certificate(ssl.PEM_cert_to_DER_cert(pem))
-    except (ValueError, IndexError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, IndexError, UnsupportedAlgorithm, x509.InvalidVersion:
         raise DecodeError("this is not a certificate (PEM)") from None
 
 
@@ -119,7 +117,7 @@ def create_signing_request(key: str) -> str:
     """Return a signing request (PEM) for a private key (PEM). Raise DecodeError unless that is an EC key."""
     try:
         private_key = load_pem_private_key(key.encode(), None)
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         private_key = None
     if not isinstance(private_key, ec.EllipticCurvePrivateKey):
         raise DecodeError("this is not an EC key (PEM)")
@@ -140,7 +138,7 @@ def extract_request_key(request: str) -> bytes:
             raise DecodeError("the signing request is for another kind of key; use EC P-256")
         if not csr.is_signature_valid:
             raise DecodeError("the signing request is not signed with its own key")
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise DecodeError("this is not a signing request (PKCS #10, PEM)") from None
     return key.public_bytes(*_PUBLIC_KEY_FORMAT)
 
@@ -186,7 +184,7 @@ class CertificateSigner:
         """Return True if this CA signed `certificate`."""
         try:
             x509.load_der_x509_certificate(certificate.der).verify_directly_issued_by(self._certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Check the alarm rules, receivers and controls of a settings file. This executes the files of Python receivers."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Warn of receivers whose calls compete for one function, because only a control can resolve that."""
 
-from __future__ import annotations
-
 import json
 from itertools import combinations
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The result of checking a project or a part of it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Have the agent's package check the function files of a project and the section `[agent]`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Limits: the process is killed after TIMEOUT_S for each file, together with the processes that it has started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os

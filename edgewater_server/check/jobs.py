@@ -4,8 +4,6 @@ The jobs are registered one after the other in a temporary lake, which finds the
 own lake, the registration is only planned.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Guarantees: nothing is written to the data folder, no connection is opened, no f
 sent. The module level of each Python file is executed, in a process of its own and with a time limit.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The temporary lake has the project's jobs and no rows. Correct queries fail ther
 loaded later, or a column that a device or a step adds. So a query is judged only if its inputs have fixed columns.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -75,7 +73,7 @@ class ProjectTables:
 
         try:
             self._describe(sql)
-        except (QueryTimeoutError, QueryTooLargeError, UnknownTableError):
+        except QueryTimeoutError, QueryTooLargeError, UnknownTableError:
             return ""
         except RejectError as error:
             reason = str(error).removeprefix("the query failed: ").partition("\n")[0]

@@ -4,8 +4,6 @@
 the Python files of the user's alarm receivers.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 A secret or a certificate that this machine lacks is only a warning, because a CI system does not have them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Warn of the alarm rules, exports and calls that the project's own files show to be wrong."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 

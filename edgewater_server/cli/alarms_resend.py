@@ -1,7 +1,5 @@
 """The command `edgewater alarms resend`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The commands `edgewater backup`, which copies a running stack, and `edgewater restore`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

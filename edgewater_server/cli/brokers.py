@@ -3,8 +3,6 @@
 Large libraries are imported only when a command runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 Modules that need `cryptography` are imported only when a command runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

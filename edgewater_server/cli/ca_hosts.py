@@ -1,7 +1,5 @@
 """What `edgewater enroll` and `edgewater ca` do about the hosts of a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """The arguments and the report of `edgewater check`. The checks are in `edgewater_server/check/`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

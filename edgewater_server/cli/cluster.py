@@ -3,8 +3,6 @@
 The exit status of `status` is 0 if the cluster is healthy, and 1 if it has a problem or does not respond in time.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The command `edgewater controller run`."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import importlib.util

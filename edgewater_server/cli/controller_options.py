@@ -1,7 +1,5 @@
 """The options and the output that the commands for deployments share, and their connection to the controller."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

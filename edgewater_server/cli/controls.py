@@ -1,7 +1,5 @@
 """The command `edgewater controls`, which lists the controls and sets one."""
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import json

@@ -1,7 +1,5 @@
 """The commands `edgewater dashboards export|import`, which keep the console's dashboards in files."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from datetime import UTC, datetime

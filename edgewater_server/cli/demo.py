@@ -1,7 +1,5 @@
 """The arguments of `edgewater demo`. The demos themselves are in `edgewater_server/demo/`."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

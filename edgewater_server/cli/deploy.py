@@ -1,7 +1,5 @@
 """The command `edgewater deploy`, which uploads a function file or a bundle as a release and follows its rollout."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Guarantees: a secret is never taken from the command line, and never printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import getpass

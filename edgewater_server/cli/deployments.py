@@ -1,7 +1,5 @@
 """The command `edgewater deployments`, which shows deployments, and pauses, rolls back or removes them."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable

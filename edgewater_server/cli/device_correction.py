@@ -3,8 +3,6 @@
 Guarantees: it shows what would change and what would not follow, and changes nothing without a confirmation or `--yes`.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

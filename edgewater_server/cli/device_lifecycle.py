@@ -4,8 +4,6 @@ Guarantees: both change nothing without a confirmation or `--yes`. They revoke f
 interruption.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Select readings by device, name and period, and preview them, for `delete-readings` and `correct-readings`."""
 
-from __future__ import annotations
-
 import argparse
 import glob
 import heapq

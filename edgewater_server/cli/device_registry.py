@@ -5,8 +5,6 @@ Guarantees: a file is imported completely or not at all.
 Limits: a file may have FILE_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import itertools

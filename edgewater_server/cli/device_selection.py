@@ -1,7 +1,5 @@
 """Apply the selector of a `devices` command to the devices that a stack knows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING

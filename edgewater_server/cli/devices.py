@@ -6,8 +6,6 @@ Limits: the table has DEVICES_SHOWN devices, and `--json` prints all. `lake/devi
 of the lake are read.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

@@ -4,8 +4,6 @@ It tries the external services in the settings with their credentials, and with 
 anonymous client. It changes nothing. The exit status is 0 if all is well, otherwise 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time
@@ -139,7 +137,7 @@ def _list_lake_advice(directory: Path) -> list[str]:
         snapshot = open_stack_lake(directory).snapshot()
         now_us = time.time_ns() // 1000
         advice = [advise_on_minutes(snapshot, now_us), *advise_on_growth(snapshot, now_us)]
-    except (StopError, ModuleNotFoundError):
+    except StopError, ModuleNotFoundError:
         return []  # A stack without a worker may have no lake, nor its libraries.
     except EdgewaterError as error:
         return [f"the lake was not checked for ways to save space ({error}); run `edgewater lake doctor`"]

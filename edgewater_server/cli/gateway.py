@@ -1,7 +1,5 @@
 """The command `edgewater gateway`, and its clients: `trace`, `devices support`, and `logs` for a device."""
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import json

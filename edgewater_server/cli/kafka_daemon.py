@@ -13,8 +13,6 @@ starting. `down` shuts the nodes down cleanly with SIGTERM, and kills them after
 Limits: a directory holds one cluster. `up` waits at most `ready_timeout_s` plus STARTUP_ALLOWANCE_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The command `edgewater log run`. The embedded log server is imported only when the command runs."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 from pathlib import Path

@@ -3,8 +3,6 @@
 Limits: LINES_SHOWN lines are printed without `--since`. Memory holds one line per service.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import sys

@@ -1,7 +1,5 @@
 """The arguments of `edgewater migrate`. The work is done in `edgewater_server/migration/`."""
 
-from __future__ import annotations
-
 import argparse
 
 from edgewater.system.error_messages import make_printable

@@ -3,8 +3,6 @@
 They are not changed, because other devices, and rows outside the period, may still have that name.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The command `edgewater repair`, which checks and repairs a stopped stack: its lake, its log and its other files."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from contextlib import closing

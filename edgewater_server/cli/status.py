@@ -3,8 +3,6 @@
 The exit status is 0 if the stack is healthy. It is 1 if nothing is running, or a service is down, stale or stuck.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

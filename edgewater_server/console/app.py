@@ -46,8 +46,6 @@ Errors are returned as `{"error": ...}`, with the same messages as on the comman
 libraries are imported on first use, because those take 100 MB of memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading
@@ -488,7 +486,7 @@ async def _read_sql(request: Request) -> str:
     """Return the SQL from a JSON request body. Pages of other sites are not allowed to send such a request."""
     try:
         sql = json.loads(await _read_body(request))["sql"]
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         sql = None
     if not isinstance(sql, str):
         raise RejectError('send the query as JSON: {"sql": "SELECT ..."}')

@@ -1,7 +1,5 @@
 """The types of ASGI, for the parts of the console that do not use Starlette."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any
 

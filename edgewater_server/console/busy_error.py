@@ -1,7 +1,5 @@
 """The error of a request that cannot have its turn."""
 
-from __future__ import annotations
-
 from edgewater.errors import RetryError
 
 

@@ -13,8 +13,6 @@ Guarantees: reading, writing and waiting for verdicts each have their own thread
 nor behind other requests' verdicts. The modules that need the lake's libraries are imported on first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable

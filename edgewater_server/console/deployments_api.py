@@ -4,8 +4,6 @@ A change names the revision that the page shows. The controller refuses it if th
 second click undoes nothing else.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

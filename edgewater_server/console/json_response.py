@@ -1,7 +1,5 @@
 """Send a JSON response from middleware, which uses ASGI directly."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

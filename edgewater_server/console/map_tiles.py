@@ -1,7 +1,5 @@
 """The tile server of maps. It is the only other address that a page may contact, and only if the settings name it."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

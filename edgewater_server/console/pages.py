@@ -5,8 +5,6 @@ so that a browser fetches them at once and not level by level. The files' addres
 so a browser keeps them until Edgewater is upgraded, and never mixes the files of two releases.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Run the PostgreSQL server inside the console, with the console's users, attempt limits and sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import socket

@@ -1,7 +1,5 @@
 """Read the parameters in a request's query string."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from edgewater.errors import RejectError, quote_value

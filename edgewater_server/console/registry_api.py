@@ -6,8 +6,6 @@ Limits: the registry's tables are only appended to, so their transactions never 
 the same value between this check and its commit is not noticed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Answer the requests of the SQL page. A query gets a panel's parameters, for the request's range and devices."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

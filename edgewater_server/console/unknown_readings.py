@@ -1,7 +1,5 @@
 """Warn of a change of the device registry that names a reading or a column which the lake does not have."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from edgewater.settings.unmatched_names import UnmatchedName

@@ -3,8 +3,6 @@
 Guarantees: a connection counts from the moment at which it is accepted, so none is lost in its TLS handshake.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any

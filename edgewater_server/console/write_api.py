@@ -1,7 +1,5 @@
 """Apply changes made in the console: acknowledge, mute, annotate or close an alarm, or edit the device registry."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

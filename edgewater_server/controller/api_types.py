@@ -5,8 +5,6 @@ Times are Unix seconds. A digest is a SHA-256 in hexadecimal, and a release is n
 Targets (`to`) are the text form of a selector (see `lake/devices/selector.py`).
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct

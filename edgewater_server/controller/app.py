@@ -7,8 +7,6 @@ device's, may do nothing. No response holds a secret.
 Limits: a JSON request has at most REQUEST_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

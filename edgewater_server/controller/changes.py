@@ -6,8 +6,6 @@ active one only if it replaces all of its rules, so that a broken rollout never 
 Limits: a deployment has at most ACTIVE_MAX active rollouts.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgspec

@@ -10,8 +10,6 @@ Every request raises RetryError if the controller cannot be reached, and RejectE
 refuses. A change whose response was lost may have been made. Repeating it is safe.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import ssl

@@ -5,8 +5,6 @@ The algorithms are fixed: ephemeral-static ECDH with the X9.63 KDF on SHA-256, A
 ciphertext is not authenticated here; the signature of the desired state covers it.
 """
 
-from __future__ import annotations
-
 # ASN.1 tags.
 _INTEGER = 0x02
 _BIT_STRING = 0x03

@@ -1,7 +1,5 @@
 """Print a `DeadLetterSummary` as JSON: `python -m edgewater_server.controller.dead_letter_reader LAKE UNIX_TIME...`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -7,8 +7,6 @@ Guarantees: no rollout waits for this. While the lake cannot be read, the last s
 Limits: reading takes at most a tenth of the time. Dead letters that are read after a rollout has ended have no effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

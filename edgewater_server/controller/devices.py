@@ -8,8 +8,6 @@ Limits: there are at most `devices_max` devices. A changed state is stored withi
 few minutes. Losing either does no harm, because the device reports again.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

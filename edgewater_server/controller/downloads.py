@@ -8,8 +8,6 @@ again, so that their requests do not crowd out the downloads. At most WAITING_MA
 each also reports every few seconds. A file of up to SMALL_FILE_BYTES, such as a changed source file, needs no slot.
 """
 
-from __future__ import annotations
-
 import random
 from collections import OrderedDict
 

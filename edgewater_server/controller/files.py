@@ -5,8 +5,6 @@ revision referred to it at two collections in a row, and nobody has uploaded it 
 neither a `deploy` that is still uploading nor a backup that has just copied the database loses a file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import hashlib

@@ -4,8 +4,6 @@ Guarantees: a revision, and each step of a rollout, is stored before any device 
 controller continues from there.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections import defaultdict

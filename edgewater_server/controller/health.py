@@ -1,7 +1,5 @@
 """Find the problems of deployments for `edgewater status`, and raise a service alert when one begins."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Fetch a device's log through the gateway, which users on other machines usually cannot reach themselves."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

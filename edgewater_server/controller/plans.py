@@ -3,8 +3,6 @@
 Guarantees: an empty or restored store removes nothing and downgrades nothing; see `restores.py`.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

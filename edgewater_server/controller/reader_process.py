@@ -1,7 +1,5 @@
 """Read the lake in a short-lived process, because pyarrow and DuckDB would add 150 MB to the controller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

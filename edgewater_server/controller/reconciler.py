@@ -9,8 +9,6 @@ Limits: advancing the rollouts takes at most a tenth of the time, so a large fle
 are pushed to _PUSHES_PER_TICK devices at a time, and a new release only as fast as it is downloaded.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

@@ -6,8 +6,6 @@ transaction log, and runs `registry_reader.py` in a short-lived process when the
 Guarantees: while the lake cannot be read, the last copy stays in use and `problem` says why.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

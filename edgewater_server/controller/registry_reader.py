@@ -1,7 +1,5 @@
 """Print a lake's device registry as JSON: `python -m edgewater_server.controller.registry_reader LAKE`."""
 
-from __future__ import annotations
-
 import sys
 
 import msgspec

@@ -8,8 +8,6 @@ A device is examined if it reports a revision that the store does not know, or i
 that `edgewater restore` has put in place. Only the latter also reveals a lost removal, or a lost move to another site.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from edgewater.errors import quote_value

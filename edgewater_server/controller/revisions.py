@@ -10,8 +10,6 @@ Limits: the specs of the last SPECS_KEPT revisions, of the active ones and of th
 revisions stay in the history, but their files and secrets are deleted, and nobody can roll back to them.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Sequence
 

@@ -7,8 +7,6 @@ clock. A `Rollout` can be stored with msgspec.
 Guarantees: a further stage starts only when 90 % of the present one have a verdict, or when a user resumes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Literal, NamedTuple

@@ -4,8 +4,6 @@ Guarantees: it may be killed at any time. Devices keep running their functions a
 certificates and revocations take effect within a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

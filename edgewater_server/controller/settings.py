@@ -1,7 +1,5 @@
 """The settings of `edgewater controller run`, section `controller`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT

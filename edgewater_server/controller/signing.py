@@ -5,8 +5,6 @@ comes from a trusted CA, and is neither expired nor revoked. A renewed certifica
 lists take effect at the next `reload()`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

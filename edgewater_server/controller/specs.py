@@ -7,8 +7,6 @@ An edit is a spec with only the rules of one command. Merging edits gives the sa
 rule knows the revision that asked for it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

@@ -8,8 +8,6 @@ Guarantees: each change is one synced transaction, and its files are stored befo
 database before the files, so a copy never refers to a file that it lacks. Only one controller can use the folder.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sqlite3

@@ -1,7 +1,5 @@
 """Parse the targets of a deployment, which are a selector that names no children."""
 
-from __future__ import annotations
-
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import check_device, get_gateway
 from lake.devices.selector import Selector, parse_selector

@@ -1,7 +1,5 @@
 """Describe deployments and devices for the API. Each function takes time in proportion to the number of devices."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

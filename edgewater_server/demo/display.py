@@ -4,8 +4,6 @@ On a terminal, the lines are redrawn in place. Otherwise a line is printed every
 respected.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

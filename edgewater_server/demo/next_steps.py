@@ -1,7 +1,5 @@
 """Format the commands that a demo suggests, so that they work as printed."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sys

@@ -10,8 +10,6 @@ left running.
 Limits: measuring takes `seconds`, draining at most DRAIN_TIMEOUT_S and waiting for the lake at most COMMIT_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 import socket

@@ -10,8 +10,6 @@ Column values are decoded here independently of the code that writes the lake.
 Limits: the comparison needs about 500 bytes of memory per row, and is meant for up to a few million rows.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import sqlite3

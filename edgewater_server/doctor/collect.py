@@ -3,8 +3,6 @@
 Servers are probed as an anonymous client (see `tls_probe.py`). No settings or stored data are changed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig
@@ -273,7 +271,7 @@ def _days_left(certificate: Path) -> float | None:
     """Return the days until the first certificate in a PEM file expires, or None if it cannot be read."""
     try:
         return (parse_certificate_info(certificate.read_text("ascii")).until_s - time.time()) / _DAY_S
-    except (OSError, UnicodeDecodeError, DecodeError):
+    except OSError, UnicodeDecodeError, DecodeError:
         return None
 
 

@@ -3,8 +3,6 @@
 Each check returns nothing if the settings name no such service. No default address is probed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Define the facts that the security audit collects. Grading them is left to `owasp_grades.py`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

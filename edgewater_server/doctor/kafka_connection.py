@@ -3,8 +3,6 @@
 Nothing is created or written. kafka-python is imported only if there is something to check.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

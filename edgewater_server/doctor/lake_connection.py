@@ -3,8 +3,6 @@
 `up` runs `python -m edgewater_server.doctor.lake_connection URL`, so that it need not import the store's libraries.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

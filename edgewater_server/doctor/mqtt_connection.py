@@ -7,8 +7,6 @@ Limits: Mosquitto confirms every subscription and then withholds what the client
 to read cannot be detected there.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ Limits: the test message has one byte, uses QoS 0, is not retained and is outsid
 after RESPONSE_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import socket
@@ -76,7 +74,7 @@ def _probe_version(
 def _try_overhearing(session: ProbeSession, topic: str) -> tuple[bool, str]:
     try:
         is_subscribed = session.subscribe("#")
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         is_subscribed = False
     if not is_subscribed:
         return False, "refuses to subscribe to #"

@@ -3,8 +3,6 @@
 Known vulnerabilities are not checked, because that needs an online service.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from importlib import metadata

@@ -4,8 +4,6 @@ The probe performs a TLS handshake, then sends a Kafka ApiVersions request or ru
 protocol starts in plain text, so there it asks for TLS, and checks that a client which does not ask is refused.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

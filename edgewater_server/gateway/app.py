@@ -10,8 +10,6 @@ Limits: `calls_max` concurrent calls, and a history of HISTORY_MAX finished call
 are in `edgewater/protocol/call_messages.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -1,7 +1,5 @@
 """Parse the `[[calls]]` rules of a settings file: who may call which function, and how a device is chosen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase

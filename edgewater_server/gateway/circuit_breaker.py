@@ -5,8 +5,6 @@ The cool-down starts at 1 s and doubles each time, up to 30 s. Afterwards the de
 until that call has succeeded.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 from edgewater.system.backoff import Backoff

@@ -1,7 +1,5 @@
 """Find a stack's gateway and connect to it."""
 
-from __future__ import annotations
-
 import http.client
 from pathlib import Path
 

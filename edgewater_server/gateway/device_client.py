@@ -7,8 +7,6 @@ Guarantees: a call is sent at most once.
 Limits: the newest DEVICES_MAX offers are cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ Limits: a call is attempted on at most ATTEMPTS_MAX devices, and the pools of FU
 Choosing a device takes time in proportion to the number of devices that serve the function.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -4,8 +4,6 @@ Guarantees: the gateway stores nothing, so any number of them can run side by si
 certificates take effect within a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -4,8 +4,6 @@ Guarantees: a change in the registry takes effect after _RELOAD_INTERVAL_S. Whil
 version that was read stays in use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Read a device's answer to `@logs?tracebacks`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.errors import RejectError

@@ -3,8 +3,6 @@
 Limits: a response has at most _RESPONSE_BYTES_MAX bytes, and each network operation times out after TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import http.client
 import ssl
 from typing import TypeVar

@@ -11,8 +11,6 @@ Guarantees: keys never leave the host. A file is replaced atomically, and only i
 the files as they are on disk, so a missing or damaged one is fetched again.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

@@ -6,8 +6,6 @@ Limits: a change reaches the host within SYNC_INTERVAL_S. While it cannot reach 
 revoked meanwhile.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ Guarantees: the host's key is saved before the line is used, so an interrupted c
 succeeded, a call with the same line does nothing and needs no CA, so the line may stay in the environment.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.errors import DecodeError, StopError

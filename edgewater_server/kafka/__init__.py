@@ -1,3 +1,1 @@
 """Run Apache Kafka in KRaft mode on this machine, with pinned jars from Maven Central."""
-
-from __future__ import annotations

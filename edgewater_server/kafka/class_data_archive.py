@@ -6,8 +6,6 @@ The archive is created once per Kafka and Java version, by starting and stopping
 cached next to the jars. Java ignores an archive that does not match its version and class path.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

@@ -7,8 +7,6 @@ server.
 Limits: each Kafka version takes about 45 MB. A download times out after FETCH_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging

@@ -15,8 +15,6 @@ Limits: each node has a heap of `heap_mib`, and its log files roll at 10 MB. If 
 exits are counted in the status file. A node's standard output and error go to DIR/run/node-N.log.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -4,8 +4,6 @@ Every node is both broker and controller. One node is enough for a laptop or a t
 Three nodes replicate (`min.insync.replicas` is 2 and unclean leader election is off), so one of them can be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

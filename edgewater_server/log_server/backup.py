@@ -9,8 +9,6 @@ The records of the status topic are left out, since they describe processes that
 Limits: if a segment is deleted during the copy, its partition is copied again, up to MAX_ATTEMPTS times in total.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

@@ -10,8 +10,6 @@ unchanged, except that their timestamps are encoded again if the base timestamp 
 Limits: a batch that decompresses to more than RECORDS_BYTES_MAX raises DecodeError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 

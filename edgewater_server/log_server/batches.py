@@ -10,8 +10,6 @@ Limits: a batch has at least 61 bytes, and its length field is a positive 31-bit
 A batch cannot claim more offsets than the number of records that its bytes could hold.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

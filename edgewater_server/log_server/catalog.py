@@ -11,8 +11,6 @@ at the next start at the latest.
 Limits: the store checks the length of topic names (249 characters) and the number of partitions.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import uuid
 from collections.abc import Iterable, Iterator, Mapping

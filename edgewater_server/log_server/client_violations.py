@@ -6,8 +6,6 @@ Limits: for each kind of violation, at most LOGGED_MAX lines are logged in WINDO
 number that were suppressed. The alert clears WINDOW_S after the last violation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

@@ -15,8 +15,6 @@ transactions are not offered.
 Limits: `request_validation.py` checks each request before the library decodes it. The caller limits the frame size.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from dataclasses import dataclass

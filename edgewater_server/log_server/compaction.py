@@ -22,8 +22,6 @@ Limits: memory holds `keys_max` digests (about 200 bytes each), one batch and on
 limits the bytes per second.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -17,8 +17,6 @@ Limits:
 `connection_pool.py` has the shared budgets and the timeouts for slow clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

@@ -12,8 +12,6 @@ Limits:
 - A client that sends no request for connections_idle_ms is disconnected.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field

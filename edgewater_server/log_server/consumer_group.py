@@ -15,8 +15,6 @@ Limits: a group has at most `members_max` members. A rebalance lasts at most as 
 its members.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

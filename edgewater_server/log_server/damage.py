@@ -3,8 +3,6 @@
 Limits: a whole segment is held in memory, so the server examines one only after a checksum has failed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

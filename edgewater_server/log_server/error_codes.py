@@ -4,8 +4,6 @@ The codes are the 16-bit integers of https://kafka.apache.org/protocol#protocol_
 request.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from edgewater.errors import RejectError

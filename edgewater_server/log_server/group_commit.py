@@ -12,8 +12,6 @@ retried, because the kernel may have dropped the pages that it could not write.
 Limits: one round runs at a time. It has at most one job per partition, and runs SYNCS_AT_ONCE jobs in parallel.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -8,8 +8,6 @@ OFFSETS_RETENTION_S. A group has at most group_members_max members. Member metad
 limited to GROUPS_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

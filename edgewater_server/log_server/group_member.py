@@ -1,7 +1,5 @@
 """The members of a consumer group, and the requests and replies of the group protocol. Nothing here is persisted."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from enum import Enum
@@ -113,7 +111,7 @@ def parse_subscription(metadata: bytes) -> set[str] | None:
             (size,) = _SIZE.unpack_from(metadata, position)
             position += _SIZE.size + size
             topics.add(metadata[position - size : position].decode())
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return None
     return topics if position <= len(metadata) else None
 

@@ -7,8 +7,6 @@ searched by bisection. A lost index is rebuilt by scanning the segment.
 Limits: an entry takes 24 bytes, which is 48 KiB for a segment of 64 MiB.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from bisect import bisect_left, bisect_right

@@ -17,8 +17,6 @@ Limits: one pass runs at a time, within compaction_keys_max and compaction_bytes
 rename per new file. A group of segments is rewritten only if the disk has space for a full copy of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -4,8 +4,6 @@ Limits: nothing more is granted once `bytes_max` is in use. Bytes that are alrea
 usage can exceed `bytes_max` by the one read that used up the budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

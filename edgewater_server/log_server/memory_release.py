@@ -9,8 +9,6 @@ Blocks below MMAP_THRESHOLD_BYTES, which include most produce requests, stay on 
 request doubled the CPU time.
 """
 
-from __future__ import annotations
-
 import ctypes
 
 MMAP_THRESHOLD_BYTES = 4 * 1024 * 1024

@@ -8,8 +8,6 @@ enough, partitions_max and connections_max are lowered and a service alert says 
 the middle of an operation.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from edgewater.errors import StopError

@@ -11,8 +11,6 @@ Limits: a partition tracks PRODUCERS_MAX producers. Beyond that, the least recen
 continue with any sequence number, as in Kafka after a restart once the producer's records have been deleted.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from dataclasses import dataclass, field

@@ -9,8 +9,6 @@ and one large frame. It acquires the memory budget for the whole large frame in 
 while holding some. Only INITIAL_ALLOCATION_BYTES are allocated until that much of the frame has arrived.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ Limits: a request has at most ELEMENTS_MAX elements (array items and tagged fiel
 proportional to their number, whatever the request claims.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -74,7 +72,7 @@ def validate_layout(plan: RequestLayout, frame: memoryview, position: int) -> in
         body = validator.skip_fields(plan[:1], position) if plan and isinstance(plan[0], TaggedFields) else position
         validator.skip_fields(plan, position)
         return body
-    except (struct.error, IndexError):
+    except struct.error, IndexError:
         raise DecodeError("request ends early") from None
 
 

@@ -3,8 +3,6 @@
 The log knows no lake, so it keeps its own history in a file. Deleting that file confirms the clock.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

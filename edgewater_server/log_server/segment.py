@@ -13,8 +13,6 @@ may end in zeros or a torn batch, which `recovery.py` truncates. A read returns 
 Limits: a read returns at most the requested bytes, or one batch. A scan holds SCAN_BYTES or one batch at a time.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

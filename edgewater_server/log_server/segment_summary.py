@@ -18,8 +18,6 @@ missing, corrupt or covers more than its segment holds is ignored. That costs a 
 Limits: a file larger than SUMMARY_BYTES_MAX is treated as corrupt.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from pathlib import Path
@@ -85,7 +83,7 @@ def load_summary(path: Path, base_offset: int, segment_size: int) -> SegmentSumm
         if path.stat().st_size > SUMMARY_BYTES_MAX:
             return None
         summary = decode_summary(path.read_bytes())
-    except (FileNotFoundError, DecodeError):
+    except FileNotFoundError, DecodeError:
         return None
     return summary if summary.base_offset == base_offset and summary.size <= segment_size else None
 

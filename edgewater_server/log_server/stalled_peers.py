@@ -4,8 +4,6 @@ A transfer is stalled if it neither finishes nor advances by MIN_PROGRESS_BYTES 
 trickles single bytes is therefore stalled too.
 """
 
-from __future__ import annotations
-
 MIN_PROGRESS_BYTES = 64 * 1024
 
 

@@ -1,7 +1,5 @@
 """Show how far the log is with indexing the segments that have no summary, which it does before it listens."""
 
-from __future__ import annotations
-
 import logging
 
 from edgewater.status.brokers import LogStatus

@@ -7,8 +7,6 @@ Limits: there are at most partitions_max partitions. At bytes_max, appends other
 rejected with a retriable error. Active segments use only a fraction of bytes_max, so that deletions free space.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

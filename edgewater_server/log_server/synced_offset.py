@@ -7,8 +7,6 @@ Guarantees: the offset is never too high. Only recovery syncs the file, so after
 kernel's last writeback. It has 8 bytes and a CRC-32, both little-endian, and is ignored if they do not match.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import zlib

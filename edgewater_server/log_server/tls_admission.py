@@ -6,8 +6,6 @@ stay open.
 Limits: handshakes count towards connections_max. At that limit, a new connection evicts the oldest handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -5,8 +5,6 @@ Only services are accepted (common name `service:...`). Devices have certificate
 Limits: a handshake times out after HANDSHAKE_S, or is evicted earlier (see `tls_admission.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

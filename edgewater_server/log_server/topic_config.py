@@ -6,8 +6,6 @@ on this server. Other known settings are stored and reported but have no effect.
 rejected with INVALID_CONFIG.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Guarantees: the lake notes the log as drained only after every job has committed
 Limits: the drain fails if no worker advances for STALL_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing

@@ -7,8 +7,6 @@ Guarantees: nothing is deleted. Each part is set aside only when it has been mov
 an interruption.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

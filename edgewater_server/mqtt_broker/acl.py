@@ -19,8 +19,6 @@ The embedded broker refuses the connection of a person (`user:NAME`). Mosquitto'
 there the patterns apply to a person too. They cover only topics that end in that name, which no service accepts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from sys import getsizeof

@@ -1,7 +1,5 @@
 """Derive the rules by which a mapping learns what Mosquitto lets it read; see `mqtt_client/rule_markers.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from stream_jobs.mqtt_client.rule_markers import ALLOWED_TOPIC, MAPPING_USERS, make_marker_filter

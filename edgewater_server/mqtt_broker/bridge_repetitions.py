@@ -8,8 +8,6 @@ first sends what it has queued, so that message may be a real one. This makes no
 follows is equal to it. Otherwise, mappings get the withheld message after all.
 """
 
-from __future__ import annotations
-
 from .wire.incoming import Connect, Message
 
 _BURST_S = 10.0

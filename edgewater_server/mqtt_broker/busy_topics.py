@@ -1,7 +1,5 @@
 """Find the topics that fill a shared space, for the reports of what it has dropped."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple

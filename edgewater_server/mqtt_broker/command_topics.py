@@ -8,8 +8,6 @@ spelling that a mapping would turn into the device's id.
 The broker reads these keys of `[controls.NAME]` itself, because loading all alarm settings would run the user's code.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import re

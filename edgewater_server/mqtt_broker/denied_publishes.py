@@ -4,8 +4,6 @@ ACL denials are counted per user and raised as rate-limited alerts. So are the m
 other drops, only a count and the last reason are kept.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import OrderedDict
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ Guarantees: a login is in the list before it can publish, unless the list cannot
 Limits: the last USERS_MAX revoked logins are remembered.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import time

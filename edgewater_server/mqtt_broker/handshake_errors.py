@@ -1,7 +1,5 @@
 """Explain why a client's TLS handshake with the broker failed, and how to fix it. Only the broker sees the cause."""
 
-from __future__ import annotations
-
 import ssl
 import time
 

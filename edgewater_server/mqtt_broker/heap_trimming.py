@@ -1,7 +1,5 @@
 """Return memory to the system after a burst. glibc would keep what the packets of all waiting publishers once took."""
 
-from __future__ import annotations
-
 import ctypes
 
 from edgewater.limits import MIB

@@ -6,8 +6,6 @@ Limits: a sender that keeps changing its topic can use up the reserve. Only topi
 so the reserve also bounds the memory of the counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -7,8 +7,6 @@ Limits: an idle connection has no buffer of its own. A packet may take any time,
 _PACKET_BYTES_PER_S_MIN.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from abc import ABC, abstractmethod

@@ -6,8 +6,6 @@ Limits: one password is verified at a time, in a thread. After FAILURES_MAX wron
 wait before trying again from the same address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import logging

@@ -1,7 +1,5 @@
 """Let the mapping service ask Sparkplug nodes for their births, for as long as a mapping with `rebirth` reads them."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from pathlib import Path

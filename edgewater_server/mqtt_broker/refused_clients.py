@@ -10,8 +10,6 @@ connected from that address since the broker started.
 Limits: the latest CLIENTS_MAX refused addresses and ADDRESSES_MAX connected ones are kept, and LISTED_MAX are listed.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum, auto

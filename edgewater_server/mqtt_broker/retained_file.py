@@ -5,8 +5,6 @@ such as an alarm's `ON`. It holds a CRC-32 and a msgpack array of `_SavedMessage
 full disk, tells the next start that the messages could not be saved.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """Keep the last retained message of each topic, in memory. All times are monotonic."""
 
-from __future__ import annotations
-
 from edgewater.errors import quote_value
 from edgewater.protocol.topic_filters import filter_matches
 

@@ -11,8 +11,6 @@ withheld from it is reported.
 Limits: there are at most _FILTERS_MAX different filters. Subscriptions are granted at most QoS 1.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict

@@ -8,8 +8,6 @@
 Topics under `edgewater/` are always denied, because they are reserved for devices with certificates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from edgewater.errors import RejectError

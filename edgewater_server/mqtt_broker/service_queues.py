@@ -4,8 +4,6 @@ A service is known by its certificate. On a port without authentication, where e
 suffices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from edgewater.protocol.call_messages import REPLY_TOPIC_PREFIX

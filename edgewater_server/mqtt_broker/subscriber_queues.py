@@ -10,8 +10,6 @@ Guarantees: each publisher's messages are delivered in order. Queued messages ar
 Limits: each queue's messages and bytes are limited, and so are the messages in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 Limits: the subscribers of topics are cached, in CACHED_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from sys import getsizeof

@@ -6,8 +6,6 @@ close connections that were accepted with an older value.
 Limits: a handshake times out after HANDSHAKE_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

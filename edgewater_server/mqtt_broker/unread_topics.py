@@ -4,8 +4,6 @@ Other subscribers do not count, because they store nothing in the lake. A user w
 likely to have one running.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Convert Arrow columns to PostgreSQL's binary format, which its source defines in the types' `send` functions."""
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

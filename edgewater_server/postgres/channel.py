@@ -5,8 +5,6 @@ Nothing is read ahead, so bytes that arrive before the TLS handshake can never p
 Limits: the client has SEND_TIMEOUT_S to accept each piece of an answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

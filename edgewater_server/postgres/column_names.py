@@ -1,7 +1,5 @@
 """Give a SELECT's columns the names that PostgreSQL would, since clients look them up by name."""
 
-from __future__ import annotations
-
 import re
 
 from lake.query.syntax.syntax_tree import Node

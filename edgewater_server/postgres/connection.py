@@ -6,8 +6,6 @@ are reported by Describe or Execute, and by Parse only if it has to infer the ty
 Limits: a message has at most MESSAGE_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 import threading

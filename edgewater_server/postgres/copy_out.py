@@ -3,8 +3,6 @@
 Only the inner query reaches DuckDB, and it is checked like any other.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Iterator

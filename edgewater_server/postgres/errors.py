@@ -1,7 +1,5 @@
 """Errors with the five-character codes (SQLSTATE) by which PostgreSQL's clients tell them apart."""
 
-from __future__ import annotations
-
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError
 from lake.query.errors import (
     NotOneSelectError,

@@ -3,8 +3,6 @@
 The formats are in the chapter "Message Formats" of PostgreSQL's manual.
 """
 
-from __future__ import annotations
-
 import struct
 
 from .errors import PostgresError

@@ -3,8 +3,6 @@
 A client's text enters a tree only as a node, never as a part of a template, so it cannot become SQL.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from functools import lru_cache

@@ -5,8 +5,6 @@ as text, and DuckDB then converts its value as it would a quoted constant. In Po
 `dialect/parameter_types.py` then looks at its place in the query.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence
@@ -144,7 +142,7 @@ def decode_parameter(data: bytes | None, oid: int, binary: bool, timezone: str) 
         raise PostgresError("22021", 'invalid byte sequence for encoding "UTF8"') from None
     except OverflowError:
         raise PostgresError("22003", f"a parameter of type {name} is out of range") from None
-    except (ValueError, ArithmeticError, struct.error):
+    except ValueError, ArithmeticError, struct.error:
         if binary:
             raise PostgresError("22P03", f"incorrect binary data format in a parameter of type {name}") from None
         shown = quote_value(data.decode(errors="replace"))

@@ -9,8 +9,6 @@ may be signed in, and QUERIES_MAX queries run at a time. The lake's libraries ar
 signed in.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import secrets
@@ -126,7 +124,7 @@ class PostgresServer:
                 try:
                     connection, address = self._listener.accept()
                     self._admit(connection, address[0])
-                except (BlockingIOError, ConnectionError):
+                except BlockingIOError, ConnectionError:
                     continue
                 except (OSError, RuntimeError) as error:  # There are too many open files or threads.
                     log.warning("cannot accept a PostgreSQL client: %s", error)

@@ -7,8 +7,6 @@ Limits: a session has at most PREPARED_MAX prepared statements with PREPARED_CHA
 and SAVEPOINTS_MAX savepoints.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

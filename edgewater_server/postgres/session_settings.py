@@ -6,8 +6,6 @@ undoes SET.
 Limits: a session has at most SETTINGS_MAX settings, and names and values have at most CHARACTERS_MAX characters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ is asked for it only inside TLS.
 Limits: until a client has signed in, each of its messages has at most STARTUP_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 import struct

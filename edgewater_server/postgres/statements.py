@@ -5,8 +5,6 @@ Nothing here protects the lake. Every query still passes the lake's guard, which
 Limits: a statement has at most SQL_CHARACTERS_MAX characters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Convert Arrow columns to PostgreSQL's text format. Nested values become JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from decimal import Decimal

@@ -3,8 +3,6 @@
 Arrow's cast to text garbles infinities and the years before 1 and after 9999, so those are written one by one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, timedelta
 from functools import partial

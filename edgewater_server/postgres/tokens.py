@@ -1,7 +1,5 @@
 """Divide SQL into tokens by PostgreSQL's rules, so that nothing in a string or a comment is taken for SQL."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

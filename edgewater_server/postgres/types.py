@@ -3,8 +3,6 @@
 The OIDs are fixed in PostgreSQL's source (pg_type.dat), and clients know them without asking the catalog.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Encode batches of rows as messages. The work is done column by column in Arrow, without a loop over the rows."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from contextlib import suppress

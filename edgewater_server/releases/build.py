@@ -6,8 +6,6 @@ needs no package index and uploads no wheel. When they change, the previous vers
 Guarantees: the same files and wheels give the same release. No code of the function or its packages is run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import stat

@@ -1,7 +1,5 @@
 """Turn a bundle of `edgewater agent bundle` into a release, whose only file is that bundle."""
 
-from __future__ import annotations
-
 import zipfile
 import zlib
 from dataclasses import dataclass

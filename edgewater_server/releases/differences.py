@@ -1,7 +1,5 @@
 """Find the ways in which a release will not behave as if pip had installed its dependencies."""
 
-from __future__ import annotations
-
 import re
 import zipfile
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Choose the platforms for which wheels are resolved, and describe each in the terms of uv and pip."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

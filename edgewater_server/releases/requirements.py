@@ -1,7 +1,5 @@
 """Turn the dependencies in a header into the requirements to resolve. This module is the adapter for `packaging`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from importlib import metadata
 

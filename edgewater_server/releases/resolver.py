@@ -6,8 +6,6 @@ the indexes that pip is configured with, and keep downloads in their own caches.
 Guarantees: nothing is built from source, so no code of a package runs on this machine.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import os

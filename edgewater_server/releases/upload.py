@@ -1,7 +1,5 @@
 """Upload the files of a release that the controller does not have yet."""
 
-from __future__ import annotations
-
 from edgewater.errors import RejectError
 from edgewater_server.controller.client import ControllerClient
 

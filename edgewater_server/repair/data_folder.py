@@ -1,7 +1,5 @@
 """Repair the files and the embedded log of a stopped stack, from a backup where one is given."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import defaultdict

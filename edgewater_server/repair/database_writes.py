@@ -4,8 +4,6 @@ SQLite syncs with `fdatasync`, so a power cut can leave a database with its new 
 are those of https://www.sqlite.org/fileformat.html.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

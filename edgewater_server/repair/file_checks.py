@@ -11,8 +11,6 @@ database while the stack runs do not count, because a service may write to a dam
 Limits: if a program writes to a file after the damage and before the next check, only malformed content is noticed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

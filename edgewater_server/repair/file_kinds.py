@@ -1,7 +1,5 @@
 """The files of a data folder that have no checksums of their own, and what damage to each of them means."""
 
-from __future__ import annotations
-
 import enum
 import json
 import sqlite3

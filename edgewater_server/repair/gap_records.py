@@ -11,8 +11,6 @@ Limits: next to lost records, a batch that was out of order can look like one wh
 may then cover a surviving batch, which is listed in `skipped` like the lost ones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence

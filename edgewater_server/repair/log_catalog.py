@@ -3,8 +3,6 @@
 A backup's catalog cannot simply be put back, because records have been deleted and producer ids allocated since.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

@@ -8,8 +8,6 @@
 Guarantees: records that may hold rows are given up only after confirmation.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path

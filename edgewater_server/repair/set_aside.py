@@ -1,7 +1,5 @@
 """Keep what a repair removes in the folder `damaged` of the data folder. Only the user deletes it."""
 
-from __future__ import annotations
-
 import functools
 import shutil
 import tempfile

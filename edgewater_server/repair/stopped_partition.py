@@ -6,8 +6,6 @@ have been set aside, so an interrupted repair can be repeated.
 Limits: memory holds one segment and the replacements.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

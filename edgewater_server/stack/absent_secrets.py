@@ -1,7 +1,5 @@
 """Find the secrets of receivers, controls and mappings that a settings file refers to, and that this machine lacks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -14,8 +14,6 @@ Limits: files are polled every POLL_INTERVAL_S, and a check may take CHECK_TIMEO
 followed, so a module that is loaded by `importlib` is not copied, and neither are data files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Describe which failures one start of `up` tolerates. The default is none, and `unattended.py` allows more."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Ingestion does not depend on the controller, so the other services keep running if it fails or its port is taken.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import time
 from collections.abc import Callable

@@ -6,8 +6,6 @@ Limits: it is allocated only while more than FREE_BYTES_MIN are free. On a file 
 snapshots, deleting it may free less than its size.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The labels that start the warnings and alerts of `edgewater up`, and so set their level in a JSON log."""
 
-from __future__ import annotations
-
 import logging
 
 ALERT = "ALERT"

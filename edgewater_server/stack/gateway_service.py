@@ -3,8 +3,6 @@
 Ingestion does not depend on the gateway, so the other services keep running if it fails.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from dataclasses import asdict, replace
 

@@ -7,8 +7,6 @@ new version, and start once it has loaded that version. In a cluster, no process
 does not run.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

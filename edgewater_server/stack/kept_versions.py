@@ -4,8 +4,6 @@ Guarantees: all versions are in one file, which is replaced atomically, synced, 
 that is damaged or has a newer format counts as missing. See docs/internals/last-good.md for the format.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os
@@ -105,7 +103,7 @@ def _read_entries(file: Path) -> list[_Entry]:
         if content.startswith(_MAGIC + hashlib.sha256(body).digest()):
             return msgspec.msgpack.decode(body, type=prepare_type(list[_Entry]))
         reason = "it is damaged, or from a newer release"
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     except (OSError, *DECODE_ERRORS) as error:
         reason = str(error)

@@ -4,8 +4,6 @@ Running less is often intended, so it is only a warning, which lasts for one run
 The record is in `run/`, which no backup has, so a restored folder starts with the lake that it was given.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 Limits: function files must load within LOADING_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

@@ -3,8 +3,6 @@
 The services still write text to their files, which `edgewater logs` and the supervisor read.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

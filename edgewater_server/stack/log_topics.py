@@ -3,8 +3,6 @@
 A topic gets the log's defaults. An existing one is never changed, and none is ever deleted.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Tell the broker of `edgewater up` which topics its mappings want, by the settings that the mapping service reads."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 A symbolic link in the run directory, which needs no block, records the folder for the next start after a kill.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -4,8 +4,6 @@ With Kafka, also compare the stack's lake with that of the workers on other mach
 are imported only when they are used, because `up` does not need them otherwise.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -6,8 +6,6 @@ Guarantees: the port accepts connections from the start. Only the first process 
 service itself is started at once, so one that cannot run is reported like any other.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -6,8 +6,6 @@ stack, even if that is killed.
 Limits: only Linux has reservations; elsewhere, ports are only checked. Other programs ignore reservations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import ExitStack
 from functools import partial

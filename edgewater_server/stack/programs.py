@@ -6,8 +6,6 @@ Guarantees: removing a job from the list only stops its worker. Its tables, stat
 Limits: `up` waits SLOW_LOAD_S for its job files to load. It then reports them and goes on.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path

@@ -11,8 +11,6 @@ only what is missing. Local programs connect without certificates, on a separate
 This machine's addresses are checked for changes every ADDRESS_POLL_INTERVAL_S.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from pathlib import Path

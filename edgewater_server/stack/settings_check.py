@@ -3,8 +3,6 @@
 The check of a whole file builds on this, and is in `edgewater_server/check/settings.py`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

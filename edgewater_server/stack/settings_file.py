@@ -1,7 +1,5 @@
 """The settings file as `edgewater up` watches it: which of its changes apply at once, and which need a restart."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Mapping, Sequence

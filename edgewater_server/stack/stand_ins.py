@@ -1,7 +1,5 @@
 """Report the files whose saved version does not run, and end the pause of retention that old settings cause."""
 
-from __future__ import annotations
-
 from edgewater.status.services import SavedFileEntry
 
 from .auto_reload import AutoReloader

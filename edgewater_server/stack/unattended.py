@@ -6,8 +6,6 @@ either, the last good version stands in as a whole. `programs.py` does the same 
 Guarantees: a broken or empty settings file is never replaced by defaults. Without a last good version, it is an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Choose the addresses and ports on which `edgewater up` listens for MQTT and for HTTP functions."""
 
-from __future__ import annotations
-
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.system.processes.container import is_container

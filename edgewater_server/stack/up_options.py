@@ -1,7 +1,5 @@
 """The command-line options of `edgewater up`."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Mapping, Sequence

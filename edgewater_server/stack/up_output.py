@@ -1,7 +1,5 @@
 """What `edgewater up` prints: its own events, new alerts and, with JSON logs, the lines of its services."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

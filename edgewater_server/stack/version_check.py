@@ -1,7 +1,5 @@
 """Check in a process of its own whether a saved version of a user's file loads."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

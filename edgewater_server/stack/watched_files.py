@@ -3,8 +3,6 @@
 Services read the copies that are written here, never the user's files (see `last_good_files.py`).
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import time
@@ -146,7 +144,7 @@ def read_program(path: Path) -> Version:
 def parse_tables(path: Path, content: bytes | None) -> Mapping[str, Any]:
     try:
         return tomllib.loads(decode_edited_file(path, content or b""))
-    except (ValueError, RecursionError, EdgewaterError):
+    except ValueError, RecursionError, EdgewaterError:
         return {}  # The check reports the error, with its line.
 
 

@@ -1,7 +1,5 @@
 """Check that a project's mappings can run in a cluster, before a mapping service would have to refuse them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.protocol.mqtt_url import MQTT_URL_DEFAULT

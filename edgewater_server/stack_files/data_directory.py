@@ -6,8 +6,6 @@ Ports are saved because devices on other machines are configured with them. `por
 synced, and the directory is usable without it. The lock is released however its process exits.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -4,8 +4,6 @@ The name is that of the first start, so the device and its children continue aft
 `--device` and `[agent] device` take precedence, and leave a remembered name as it is.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess
@@ -64,7 +62,7 @@ def get_device_name(directory: Path) -> str:
     try:
         name = path.read_text("utf-8", "replace").strip()
         check_device(name)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return _find_used_name(directory) or _get_host_device(directory)
     except (OSError, RejectError) as error:
         raise StopError(

@@ -4,8 +4,6 @@ Version 2 lists every folder and file with its mode, and every file with its siz
 so such a backup is verified by reading its tables and databases.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Find the process that listens on a local TCP port."""
 
-from __future__ import annotations
-
 import contextlib
 
 _EDGEWATER_MODULE = "edgewater.cli.main"

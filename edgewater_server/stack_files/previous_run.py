@@ -9,8 +9,6 @@ only waited for.
 Limits: each of the two waits lasts up to LEFTOVER_TIMEOUT_S. Killing needs Linux 5.3 or newer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

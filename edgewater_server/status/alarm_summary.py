@@ -1,7 +1,5 @@
 """Extract the open alarms and the failing receivers from the status of the alarm service."""
 
-from __future__ import annotations
-
 from edgewater.status.services import AlarmsStatus
 
 from .observation import StackObservation

@@ -1,7 +1,5 @@
 """Find the options that the commands in a warning need in order to reach the stack that the report is about."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

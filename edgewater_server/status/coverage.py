@@ -1,7 +1,5 @@
 """Decide whether the living services of a cluster do all the work, since no supervisor lists what should run."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterable
 

@@ -3,8 +3,6 @@
 These are never alerts: the rows are kept, and a warning lasts for days.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

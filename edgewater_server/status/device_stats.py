@@ -1,7 +1,5 @@
 """Collect each device's last-seen time and backlog from the status files of bridges and local agents."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NotRequired, TypedDict, cast
 

@@ -1,7 +1,5 @@
 """Warn of calls that do not return, of rows that a device has dropped, and of rows that come too late."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

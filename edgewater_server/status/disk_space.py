@@ -3,8 +3,6 @@
 Limits: the disks of other machines, of Apache Kafka and of an object store are not measured.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -3,8 +3,6 @@
 On a cluster they do not get it. The readers of their device lists apply it instead, from the lake.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -4,8 +4,6 @@ Every host sees the same names, so its own services get its name too, as in `bri
 away, and the connections to its broker, are left out of the observation, so that they cause no problems of their own.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

@@ -3,8 +3,6 @@
 Each has the same key from every host, so that it keeps its alarm when another host takes the alarms over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from edgewater.status.conditions import Condition

@@ -1,7 +1,5 @@
 """The processes that publish their status to the log, and the hosts of a cluster to which they may belong."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import NamedTuple

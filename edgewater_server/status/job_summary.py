@@ -1,7 +1,5 @@
 """Summarize the user's jobs from the workers and tables of a status report."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.status.conditions import Condition

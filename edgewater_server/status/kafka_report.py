@@ -1,7 +1,5 @@
 """Build the health report of a Kafka cluster: its nodes, quorum, topics and groups, and any problems."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Format the cluster report as text: problems first, then the quorum, topics, shards, bridges and workers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from edgewater.text.plurals import count_of

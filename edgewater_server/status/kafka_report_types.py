@@ -1,7 +1,5 @@
 """The structure of the report that `edgewater cluster status --json` prints. Scripts rely on these keys."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 

@@ -1,7 +1,5 @@
 """The statuses of all services of a stack at one point in time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar

@@ -4,8 +4,6 @@
 most NAMED_MAX devices are named; the rest are counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from edgewater.protocol.fixed_phrases import is_exit_problem

@@ -1,7 +1,5 @@
 """Read the current state of a stack: its status files, the state of their processes, and its lake."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import time
@@ -61,7 +59,7 @@ def _read_status_file(run_dir: Path, name: str) -> Status | None:
 def _list_status_names(run_dir: Path) -> list[str]:
     try:
         file_names = sorted(os.listdir(run_dir))
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return []
     return [name.removesuffix(".json") for name in file_names if name.endswith(".json")][:_FILES_MAX]
 

@@ -6,8 +6,6 @@ service has listed for UNLISTED_S is dropped.
 Limits: a device takes about 900 bytes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

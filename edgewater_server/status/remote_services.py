@@ -7,8 +7,6 @@ services do its work, and for a day if none does or if it belongs to a host of a
 All times are the log's, unless a name says otherwise.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections import defaultdict
 from dataclasses import dataclass

@@ -5,8 +5,6 @@
 The services' own counters are only indicative; the lake and the log are authoritative.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 from edgewater.settings.unmatched_names import WARNINGS_MAX

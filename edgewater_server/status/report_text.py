@@ -3,8 +3,6 @@
 Control characters are escaped in all external text, such as device names, problems and alerts.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Times are Unix seconds, rates are per second, sizes are bytes, and unknown value
 service that reported an entry.
 """
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from edgewater.status.conditions import Level

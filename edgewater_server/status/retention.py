@@ -1,7 +1,5 @@
 """Ask a cluster's workers how long each table keeps its rows. `edgewater import` loads this module by name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.errors import RetryError

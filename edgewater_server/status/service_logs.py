@@ -6,8 +6,6 @@ previous message.
 Limits: merging holds one line per log in memory. `read_last_lines` reads only the last TAIL_BYTES of each log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import os

@@ -4,8 +4,6 @@ The files of a running `up` are newer than its services' records, and do not dep
 the other users of the log, and an `up` without any is reported as if it shared nothing.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Mapping

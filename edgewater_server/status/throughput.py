@@ -1,7 +1,5 @@
 """Extract the throughput statistics of bridges, workers, MQTT brokers and functions from their status files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

@@ -6,8 +6,6 @@
 Guarantees: a failure to read the topic is never raised. It becomes a problem in the report, and reading starts again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Decide whether a reader of the status follows a cluster. One that does not imports nothing of Kafka."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from pathlib import Path

@@ -6,8 +6,6 @@ Limits: the first poll reads a day of the roster and LIVE_WINDOW_S of the live p
 record has shown the log's time, or after _FIRST_RECORD_S without one.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import threading

@@ -1,7 +1,5 @@
 """Collect the warnings, alerts and notes of all services, and add those that no single service can know."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping

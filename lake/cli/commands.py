@@ -7,8 +7,6 @@ Limits: `log` shows RECORDS_SHOWN_MAX records by default. See `lake.cli.shared_o
 limits on terminal output.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

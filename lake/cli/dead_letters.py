@@ -3,8 +3,6 @@
 Limits: `list` prints `--limit` dead letters. `show` truncates a large payload unless `--raw` is given.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import sys

@@ -1,7 +1,5 @@
 """The command `edgewater lake keep-files`, which shows or sets how long replaced files stay for other engines."""
 
-from __future__ import annotations
-
 import argparse
 
 from edgewater.text.durations import Purpose, parse_duration_seconds

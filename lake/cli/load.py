@@ -3,8 +3,6 @@
 Guarantees: the table is written completely or not at all. One that a stream has entered is dropped first.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING

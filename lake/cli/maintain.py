@@ -6,8 +6,6 @@ Limits: with `--once`, the command runs unthrottled until nothing is left to do.
 works for a share of the time, as a worker does (see `lake.maintenance.throttle`).
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

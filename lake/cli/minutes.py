@@ -1,7 +1,5 @@
 """The command `edgewater lake minutes`, which shows or chooses whether `readings_1m` is a table or a view."""
 
-from __future__ import annotations
-
 import argparse
 
 from edgewater.text.units import format_size

@@ -6,8 +6,6 @@ Limits: CSV, JSON and Parquet are streamed, so they can have any size. A table c
 shows ROWS_SHOWN_MAX. Charts accept ROWS_CHARTED_MAX rows, and Excel as many as a sheet holds.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

@@ -3,8 +3,6 @@
 There is no option for the password, because other users of the machine can see a command line.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

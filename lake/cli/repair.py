@@ -1,7 +1,5 @@
 """The command `edgewater lake repair`. Its exit status is 1 if damage remains."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from pathlib import Path

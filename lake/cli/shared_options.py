@@ -5,8 +5,6 @@ them, and a closed output pipe is not an error. Output for a terminal is escaped
 pipe is UTF-8.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

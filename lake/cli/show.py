@@ -3,8 +3,6 @@
 Limits: the transaction must still be in the transaction log. Without `--json`, FILES_SHOWN_MAX files are listed.
 """
 
-from __future__ import annotations
-
 import argparse
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any

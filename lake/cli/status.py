@@ -3,8 +3,6 @@
 Limits: the table shows GAPS_SHOWN_MAX gaps, and `--json` includes more.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

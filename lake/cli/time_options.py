@@ -1,7 +1,5 @@
 """Describe the time options of commands: their forms for the help, and the selected period for a prompt."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from lake.query.timestamps import format_time_option

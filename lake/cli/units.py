@@ -1,7 +1,5 @@
 """Add the units from the device registry to a query result that is shown in a terminal."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 

@@ -8,8 +8,6 @@ Among rows that tie for first or last, the earliest wins, as it does in DuckDB w
 Limits: memory holds a few arrays of the rows' length.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ its average length decides the number of rows, and so does that of an array colu
 and one page and dictionary of each column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
@@ -44,7 +42,7 @@ _ARRAY_SUFFIX = ".list.element"
 """Parquet stores the numbers of an array column under the column's name with this suffix."""
 
 
-def read_batches(path: str, schema: pa.Schema, scale: int = 1) -> Generator[pa.RecordBatch, None, None]:
+def read_batches(path: str, schema: pa.Schema, scale: int = 1) -> Generator[pa.RecordBatch]:
     """Yield the file's rows with the columns of `schema`. A column that the file lacks is null. No batch is empty.
 
     Raises:
@@ -57,7 +55,7 @@ def read_batches(path: str, schema: pa.Schema, scale: int = 1) -> Generator[pa.R
                 yield _conform_batch(part, schema)
 
 
-def read_stored_batches(path: str, names: Collection[str], scale: int = 1) -> Generator[pa.RecordBatch, None, None]:
+def read_stored_batches(path: str, names: Collection[str], scale: int = 1) -> Generator[pa.RecordBatch]:
     """Like `read_batches()`, but yield only those of the columns `names` that the file has, some as dictionaries."""
     import pyarrow.parquet as pq  # Readers do not need this import.
 

@@ -14,8 +14,6 @@ Limits: one merge reads at most `INPUTS_MAX` files, of which `LARGE_INPUTS_MAX` 
 `MergeLimits.file_bytes` and `MergeLimits.rows`, and a file that has half of either is left alone.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ Limits: memory does not depend on the number or size of the files. It holds what
 group or `PART_BYTES` of the new file. Files in an object store are first copied to a temporary folder.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -182,7 +180,7 @@ def fetch_file(storage: Storage, path: str, size: int, folder: Path) -> str:
 
 def _read_sorted(
     storage: Storage, source: MergeInput, folder: Path, throttle: Callable[[], None]
-) -> Generator[pa.RecordBatch, None, None]:
+) -> Generator[pa.RecordBatch]:
     schema = arrow_schema(source.columns)
     keys = get_sort_columns(source.columns)
     files = ((_fetch_verified_file(storage, source, file, folder), file.rows) for file in source.files)

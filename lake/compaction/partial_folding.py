@@ -10,8 +10,6 @@ Limits: DuckDB gets one thread and `FOLD_ROWS` rows at a time, because it aggreg
 across two such chunks. Queries merge whatever remains.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

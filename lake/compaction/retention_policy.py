@@ -9,8 +9,6 @@ from `received_at`, which leaves time to correct them.
 Limits: an age is between one hour and 1000 years.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Values ascend, followed by NaN and then null. Text is compared by its bytes, and -0.0 equals 0.0. Sorting is stable.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

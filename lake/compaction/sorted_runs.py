@@ -10,8 +10,6 @@ Limits: the open runs hold about `READERS_BYTES`. If there are more runs, the sm
 ones. Temporary files are compressed, so they take about as much space as the input.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import os

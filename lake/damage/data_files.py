@@ -3,8 +3,6 @@
 Limits: in a file of an earlier release, only damage that breaks its structure or exceeds its bounds is noticed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
@@ -91,7 +89,7 @@ def has_rows_from(local_path: str, time_column: str, start_us: int) -> bool:
     try:
         with pa.OSFile(local_path) as file:
             metadata = pq.read_metadata(file)
-    except (OSError, pa.ArrowException, UnicodeDecodeError):
+    except OSError, pa.ArrowException, UnicodeDecodeError:
         return False  # A damaged file is no evidence against its entry, and may expire like any other.
 
     for group in map(metadata.row_group, range(metadata.num_row_groups)):

@@ -4,8 +4,6 @@ Guarantees: nothing is written. A problem is returned only if a second look conf
 file, so the work of other processes is not mistaken for damage. An outage raises RetryError.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar

@@ -11,8 +11,6 @@ Limits: the size of each live file is requested once. `deep` reads every file, o
 three files.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ A report is a small file outside the transaction log, which may itself be damage
 one, and the background check withdraws a report that it cannot confirm.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Limits: there is one finding per table and kind of problem, which names at most NAMES_MAX files.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Format one dead letter, for `edgewater dead-letters show` and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime

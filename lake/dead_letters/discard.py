@@ -1,7 +1,5 @@
 """Delete dead letters without processing them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from edgewater.protocol.streams import DEAD_LETTERS

@@ -3,8 +3,6 @@
 Limits: one message is decoded, within the limits of the wire format, and ROWS_SHOWN rows are shown by default.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater.errors import DecodeError

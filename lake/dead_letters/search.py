@@ -8,8 +8,6 @@ distinguish them.
 Limits: a listing returns no payloads. At most SHOWN_BYTES_MAX bytes of a payload are displayed.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """List the tables of all jobs in a snapshot."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from lake.snapshots.catalog import CatalogEntry

@@ -1,7 +1,5 @@
 """Evaluate the invalid region of a stored table in parts: small enough for memory, and apart from ranges that fail."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

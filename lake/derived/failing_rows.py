@@ -9,8 +9,6 @@ nothing for the same error. It looks at the first `_ROWS_MAX` devices, and as ma
 
 # ruff: noqa: S608 - the SQL is put together from constants and quoted names
 
-from __future__ import annotations
-
 import bisect
 import glob
 import logging

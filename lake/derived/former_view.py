@@ -4,8 +4,6 @@ The minutes stay the same, but their sums can be rounded differently. A recomput
 old results, and exports would send those again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Find out what lies before a table's horizon: frozen results that a change misses or hides, and rows without one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING

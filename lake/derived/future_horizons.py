@@ -4,8 +4,6 @@ Guarantees: a horizon is lowered only over time without results. So no frozen re
 clock that is wrong.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

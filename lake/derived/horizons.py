@@ -6,8 +6,6 @@ retention still keeps. The engine moves the horizon ahead of retention's cutoff,
 Limits: the horizon is at most an eighth of the retention age ahead of the cutoff. See also `retention_waits.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 

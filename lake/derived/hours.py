@@ -8,8 +8,6 @@ Guarantees: in every snapshot the view equals a recomputation from the minutes, 
 whose minutes have expired differ: they stay until their own retention deletes them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

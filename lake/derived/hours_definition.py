@@ -1,7 +1,5 @@
 """The SQL that defines the hourly rollup, and what a snapshot knows about its stored rows (see `hours.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ table's name, such as `main.readings`, can reach the other rows.
 Limits: the expanded query has at most `TABLES_MAX` references to tables, views and CTEs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, NamedTuple

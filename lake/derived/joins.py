@@ -1,7 +1,5 @@
 """The planner's rules for joins and WHERE clauses: a condition on two columns carries bounds from one to the other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Track which input rows a result row can depend on, given its value in one column."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

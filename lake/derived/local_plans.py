@@ -5,8 +5,6 @@ hour gets a margin. A date begins at local midnight within the query, but at mid
 date that is the time axis of a source or of the result gets a margin as well.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import lru_cache
 

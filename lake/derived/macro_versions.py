@@ -3,8 +3,6 @@
 Raise a version when an existing call can give another result. Jobs then recompute the results that are not frozen.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -11,8 +11,6 @@ So do results that a refresh has just frozen, for the moment until that refresh 
 query or of a lookup table that changes the carried rows, a table shows its stored rows until its next refresh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial

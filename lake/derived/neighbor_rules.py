@@ -1,7 +1,5 @@
 """The planner's rules for operators whose result depends on other rows: window functions, DISTINCT ON and macros."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

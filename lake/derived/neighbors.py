@@ -8,8 +8,6 @@ search for the rows that a change affects reads the key and time columns of all 
 because the partitions of deleted rows are not known. For `lead` it reads all earlier rows, unless rows were only added.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -5,8 +5,6 @@ is *pinned* to its reading and type. The pins of a table or step are in `Progres
 options of its catalog entry (see `view_pins.py`). A table or step also takes the pins of the views that it reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

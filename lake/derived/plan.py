@@ -5,8 +5,6 @@ result times to the range of input times that those results depend on. Read back
 the results that are no longer valid. `planner.py` builds plans, and `slicing.py` uses them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, replace
 

@@ -8,8 +8,6 @@ A table with frozen results must keep its time column and reach when Edgewater i
 which were added later, apply only to queries that the basic rules cannot bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import replace

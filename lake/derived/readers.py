@@ -1,7 +1,5 @@
 """The derived tables and stateful steps as readers of other tables: which rows they still need, and how many."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 `{period}` stands for an interval that is short enough for the retention age.
 """
 
-from __future__ import annotations
-
 from lake.derived.plan import DAY_US, HOUR_US
 
 ROLLUP = (

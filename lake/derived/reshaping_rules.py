@@ -1,7 +1,5 @@
 """The planner's rules for operators that rearrange rows and columns: set operations, grouping sets and UNPIVOT."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Give the results of a stored query types that the lake can store."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

@@ -5,8 +5,6 @@ for a quarter of the retention age, and begins again whenever the job advances. 
 the age behind. The deadline is stored in the lake, so it survives restarts and changes of the leader.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Use a plan on a snapshot: find the results that changes affect, and build the SQL that computes just those."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace

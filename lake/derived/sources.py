@@ -1,7 +1,5 @@
 """The sources of derived tables: streams, other tables, and the built-in views `wide` and `devices`."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace

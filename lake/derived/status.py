@@ -1,7 +1,5 @@
 """Describe the state of a stored table from the lake alone, whether or not an engine runs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

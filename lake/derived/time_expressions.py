@@ -1,7 +1,5 @@
 """Recognize expressions that move a time by a bounded amount, such as `time_bucket()` or adding an interval."""
 
-from __future__ import annotations
-
 import copy
 from functools import lru_cache
 from typing import Any, NamedTuple

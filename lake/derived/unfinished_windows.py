@@ -7,8 +7,6 @@ dated by its start has none.
 Limits: any HAVING is trusted to leave out unfinished windows, and no other filter is recognized.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ The exception is a zone that is NULL: rows of all times then share the local tim
 for such a row, because a result that is computed from a part of those rows would be wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 

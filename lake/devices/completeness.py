@@ -17,8 +17,6 @@ only an upper bound is known. For devices without readings, both times come from
 `TABLES_READ_MAX` other tables. The newest `GAPS_MAX` gaps are listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Tell an import in which forms a file may have the rows that corrections have changed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

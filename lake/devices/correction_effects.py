@@ -1,7 +1,5 @@
 """Find what a correction leaves inconsistent: the results of jobs that do not follow it, and steps in counters."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ the correction's own transaction, and erasing a device removes its rows like tho
 corrects only late rows adds a row with `is_completion`, which readers merge into that of the original correction.
 """
 
-from __future__ import annotations
-
 import glob
 import math
 import shlex

@@ -6,8 +6,6 @@ tombstone, an entry drops no row.
 Limits: the newest PATTERNS_MAX patterns are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Interpret the registry's field `expected`: "yes" (the default), "no" if a device may be silent, or "retired"."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 RETIRED = "retired"

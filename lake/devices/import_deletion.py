@@ -9,8 +9,6 @@ Guarantees: each `delete` is one transaction. Rows without the tag are never del
 Limits: the rows in the ranges of one call are held in memory.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -9,8 +9,6 @@ A row that is ahead (see `views/future_rows.py`) counts at its arrival. Minutes 
 compared with the raw readings, but only while they are ahead of the last arrival.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta

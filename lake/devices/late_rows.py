@@ -7,8 +7,6 @@ Replayed dead letters keep their old `received_at`, and users' rows may have non
 Limits: rows that were deleted from the period hide as many of the latter from that count.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

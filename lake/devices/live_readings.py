@@ -3,8 +3,6 @@
 Limits: results grow with the request, however many readings the devices have sent in between.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

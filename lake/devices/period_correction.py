@@ -12,8 +12,6 @@ Limits: the rows are held in memory, of which they may take a quarter. The perio
 which retention has left only aggregates.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

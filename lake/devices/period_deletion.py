@@ -7,8 +7,6 @@ The hours of `readings_1h` follow their minutes. One whose minutes have expired 
 Guarantees: this is one transaction. Rows that arrive later are kept, and no tombstone is recorded.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

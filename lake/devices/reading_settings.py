@@ -4,8 +4,6 @@
 column in the stream `vibration`, and takes precedence there.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from enum import StrEnum

@@ -12,8 +12,6 @@ Guarantees: a change is one transaction. Appending to the tables in a user's own
 Limits: there are at most `LABELS_MAX` labels.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

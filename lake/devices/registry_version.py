@@ -1,7 +1,5 @@
 """Notice changes of the device registry, erased devices and dead letters, without importing pyarrow or DuckDB."""
 
-from __future__ import annotations
-
 from edgewater.system.clock import SystemClock
 from lake.transaction_log.identity import find_lake
 from lake.transaction_log.log import TransactionLog

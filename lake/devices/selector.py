@@ -4,8 +4,6 @@ A selector is written as text, `pump-* site=north label.kind=pi4`, or as the TOM
 Every key must match, and one of a key's values is enough. The module is pure, and imports no large library.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 import shlex

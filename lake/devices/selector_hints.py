@@ -1,7 +1,5 @@
 """Explain why a selector matches no device, and suggest the nearest one that does."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
 

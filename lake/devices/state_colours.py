@@ -1,7 +1,5 @@
 """Parse the colours that a user has chosen for the states of a reading: `mode.colors=RUN:green,JAM:red`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from edgewater.errors import RejectError, quote_value

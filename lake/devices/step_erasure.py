@@ -1,7 +1,5 @@
 """Find the state and the results that stateful steps keep under a device's name, so that it can be erased."""
 
-from __future__ import annotations
-
 import json
 
 from edgewater.protocol.streams import ROW_KEY_COLUMN

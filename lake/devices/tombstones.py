@@ -4,8 +4,6 @@ They are the state of one consumer position, as a JSON object from device name t
 table, a position is readable as soon as it is committed, and users cannot delete it by accident.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ a session that has ended, of a mapping, or of a spool that was restored too. So 
 everything but `reason` and `received_at` is null.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Name the large tables that no retention limits. It reads only file statistics and the ages that workers recorded."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pyarrow.compute as pc
 

@@ -3,8 +3,6 @@
 The switch itself also compares the rows (see `user_transactions/minute_switch.py`).
 """
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pyarrow.compute as pc
 

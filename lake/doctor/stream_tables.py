@@ -4,8 +4,6 @@ A stream may hide a built-in view. Up to release 0.7, it could also hide the vie
 or to one of Edgewater's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

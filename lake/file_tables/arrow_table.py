@@ -3,8 +3,6 @@
 Limits: the table is held in memory. The file, and its text after decompression, can have at most FILE_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 from pathlib import Path

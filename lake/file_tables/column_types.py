@@ -5,8 +5,6 @@ leading zero or a plus, and more digits than a number can hold, are identifiers 
 spaces around them, so that a padded key joins.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Read the rows of `edgewater import --sql`, as a `RowSource`. The columns' types decide, and nothing is inferred."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

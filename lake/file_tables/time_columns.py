@@ -4,8 +4,6 @@ An import knows that some column holds times. Here any column may be something e
 whether its cells are dates at all: they need a year of four digits, and must not look like versions, ids or intervals.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from datetime import date

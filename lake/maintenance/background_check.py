@@ -7,8 +7,6 @@ Limits: a pass starts at most once in `PASS_INTERVAL_S`. In an object store, req
 default only the reports of other processes are read there.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

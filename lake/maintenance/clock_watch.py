@@ -1,7 +1,5 @@
 """Report jumps of the clock, let the user confirm it, and lower times that a wrong clock has stored."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from edgewater.errors import FencedError

@@ -5,8 +5,6 @@ The record has only the readings that the lake has, so deleting a flood of names
 Limits: spellings that first appear between the same two checks get their columns in the order of their names.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

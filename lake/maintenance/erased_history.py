@@ -7,8 +7,6 @@ Guarantees: no snapshot is lost before its retention time. Completion is recorde
 after a crash.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from lake.maintenance.file_replacement import MaintenanceContext

@@ -14,8 +14,6 @@ orphans and removed files are deleted at most a quarter of an hour after their r
 transaction. With a deletion delay (see `kept_history.py`), the folders are large, so the longer interval applies.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from edgewater.system.crash_points import crash_point

@@ -12,8 +12,6 @@ Guarantees: ownership only avoids wasted work. If two processes merge the same f
 Limits: the leader keeps one time for each file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from edgewater.limits import MIB

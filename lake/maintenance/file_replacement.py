@@ -5,8 +5,6 @@ A staging id (`staging`) identifies the transaction before it is committed, and 
 Limits: a table whose files cannot be read is skipped for a time that doubles up to `SUSPENSION_S_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ the time up to a cutoff has rows or results from it, and a clock that jumped has
 follow a lowered cutoff with their horizons (see `lake.derived.future_horizons`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -10,8 +10,6 @@ table. Refreshes that fail get a tenth of the time, and retention waits for a qu
 derived table.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from edgewater.errors import EdgewaterError, FencedError, RejectError

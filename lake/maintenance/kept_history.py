@@ -9,8 +9,6 @@ after it (see `erased_history.py`), which releases all earlier files, whatever t
 Limits: a scan lists each Delta log, and reads one version of each table that has replaced files.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ Limits: a step aggregates one group of files. Only the last one is not throttled
 After a failure, or while the disk lacks room, the next attempt waits for a time that doubles up to `_PAUSE_S_MAX`.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING

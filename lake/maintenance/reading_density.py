@@ -4,8 +4,6 @@ Limits: a measurement reads one column of all stored hours. It is repeated only 
 most a hundredth of the time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ Guarantees: it only avoids wasted work. Of two rebuilds, the second commit is re
 Limits: a claim lapses `_LIFETIME_US` after its last renewal, or as soon as its process is seen to be dead.
 """
 
-from __future__ import annotations
-
 from typing import Self
 
 import msgspec

@@ -3,8 +3,6 @@
 They are not persisted. There is one entry per table, and only the last error is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -17,8 +17,6 @@ Limits: one commit removes at most `REMOVES_MAX` files. A table is checked every
 maximum age if that is longer. Each check counts the rows of each straddling file once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple

@@ -7,8 +7,6 @@ Limits: memory holds one entry per file. A changed table is reloaded after `RELO
 `RELOAD_INTERVAL_S`. Of several workers, each counts only the commits that have added files of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -7,8 +7,6 @@ Limits: one sleep lasts at most `SLEEP_S_MAX`, and the remainder is carried over
 for after each merge, so a burst can be twice `MaintenancePolicy.file_bytes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from edgewater.system.clock import Clock

@@ -18,8 +18,6 @@ Guarantees: a deletable file stays deletable forever, so using an outdated log s
 Limits: the cost is one lookup per file. A plan aborts at most `ABORTS_MAX` ids.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Until the first rows arrive, every name is still to come. On such a lake only a 
 reported, like `reading` for `readings`, and a reading's name that is written as a pattern.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property, lru_cache

@@ -4,8 +4,6 @@ Limits: only the newest FILES_MAX files are searched, each of them once, FILES_P
 after every requested name has been found.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 

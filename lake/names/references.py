@@ -1,7 +1,5 @@
 """List the tables, streams and readings that a setting or a query names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Limits: only a table's newest FILES_MAX files are searched, and of those without
 Each file is read once. A device is remembered for as long as its `SenderIndex` lives.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Check the names in a service's settings in the background, for its log and its status file."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import asdict

@@ -3,8 +3,6 @@
 `pa.array()` and `pa.scalar()` import pandas where it is installed, which takes longer than most exports.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable
 from itertools import accumulate

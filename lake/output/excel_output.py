@@ -7,8 +7,6 @@ Limits: ROWS_MAX rows, COLUMNS_MAX columns and CELL_CHARACTERS_MAX characters in
 16 digits. Memory holds one batch, and the temporary directory holds the result and the uncompressed sheet.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import sys

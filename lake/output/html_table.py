@@ -5,8 +5,6 @@ Guarantees: names and values come from devices, and are shown as text. They neve
 Limits: ROWS_MAX rows, COLUMNS_MAX columns, and CELL_CHARACTERS_MAX characters of each cell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 

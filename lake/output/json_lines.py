@@ -3,8 +3,6 @@
 Arrow writes the values that it spells as Python does, which are nearly all, and Python's encoder writes the others.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Iterator

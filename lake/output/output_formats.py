@@ -8,8 +8,6 @@ Guarantees: the output before an error consists of complete rows.
 Limits: memory holds one batch, and text is converted in chunks of at most `ROWS_PER_CHUNK` rows.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ name, value` draws one chart per name. Text with one number per row (`SELECT dev
 Limits: at most `CHARTS_MAX` charts or `BARS_MAX` bars are drawn. The last line then gives the total.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -230,6 +228,6 @@ def _to_local_time(time_us: int, timezone: str) -> int:
     # Arrow would use the system's rules of the zone, which may differ from those of the query.
     try:
         offset = datetime.fromtimestamp(time_us // 1_000_000, load_zone(timezone)).utcoffset() or timedelta()
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return time_us  # As in tables, a time outside the years 1 to 9999 stays in UTC.
     return time_us + offset // timedelta(microseconds=1)

@@ -3,8 +3,6 @@
 Limits: a chart has at most `width` columns and `height` lines. Neighbouring values are averaged to fit.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Arrow knows no summer time after the last change that a zone's file lists, in 20
 the offsets, for whole spans of time, and Arrow only adds them and writes the digits.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from datetime import UTC, datetime, time, timedelta, timezone

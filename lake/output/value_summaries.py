@@ -1,7 +1,5 @@
 """Describe pictures and long arrays in a few words, for tables that people read. Exports keep every value."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

@@ -3,8 +3,6 @@
 Some rows from before that time may remain, because a file is rewritten only once most of its rows have expired.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Limits: a query asks for a time if a WHERE clause compares a column of the table
 `since` or `until`. A query that names no time asks for the rows that exist, and gets no note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING
@@ -49,7 +47,7 @@ def explain_expired(
         bounds_by_table = _find_bounds(snapshot, sql, limits)
         bounds = sorted(set[str]().union(*bounds_by_table.values()))
         times_s = _evaluate_times(bounds, parameters, limits) if bounds else {}
-    except (RejectError, RecursionError):
+    except RejectError, RecursionError:
         return ""  # The statement reports its own error.
 
     sentences = [halted] if halted else []

@@ -1,7 +1,5 @@
 """Say when a user reads a job's table that keeps its last rows, because it is paused or its step has stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Decide which tables and views of a snapshot a query can read, from the names that `syntax/analysis.py` finds."""
 
-from __future__ import annotations
-
 import copy
 import re
 import time

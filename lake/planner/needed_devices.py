@@ -6,8 +6,6 @@ only the devices that the statement needs, an impossible value of another device
 Guarantees: the answer does not change. A table that is read in several places gets the devices of all of them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
@@ -45,7 +43,7 @@ def find_needed_devices(
             if view := snapshot.saved_queries.get(read.table):
                 plan = plan_in_snapshot(snapshot, view.name, view.query)
                 require_inputs(plan.reads, plan.device_inputs, {read.condition})
-    except (RejectError, RecursionError):
+    except RejectError, RecursionError:
         return {}  # The statement runs on all devices, and reports its own error.
 
     restricted = {}

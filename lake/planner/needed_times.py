@@ -7,8 +7,6 @@ Guarantees: without the rows outside its span, no table changes the statement's 
 that can be any time away, as with a running total, `lag()` or a sample, the table is needed whole.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from functools import reduce

@@ -7,8 +7,6 @@ Guarantees: no result changes. An input is read twice only if it filters, projec
 sample or a volatile function. Anything else, such as a LIMIT or `any_value()`, could choose other rows the second time.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -10,8 +10,6 @@ Limits: the selected columns are read once more for the sample. Rows with the sa
 Each range reads every row group that may have its keys, so the time grows faster than the rows if files are unsorted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise

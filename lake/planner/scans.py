@@ -4,8 +4,6 @@ Guarantees: rows that have a time are sorted by device and time. The scan sorts 
 read the views too. A table is sorted in ranges (see `scan_ranges.py`), and a view as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING

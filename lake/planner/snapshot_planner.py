@@ -1,7 +1,5 @@
 """The planner that every snapshot is given. It loads name resolution and merging only once a query needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Take snapshots from the transaction log and the workers' uncommitted rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import NamedTuple

@@ -12,8 +12,6 @@ is left to DuckDB, unless `readings_1m` is a view in an object store. A statemen
 `CLOCK_AHEAD_US`, and the clock must not be set back by more than `CLOCK_BEHIND_US` meanwhile.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Sequence
@@ -90,7 +88,7 @@ def restrict_times(
         if not bounds:
             return relations
         spans = needed.find_spans(reads, _evaluate_bounds(bounds, parameters, limits))
-    except (RejectError, OSError, RecursionError, pa.ArrowException):
+    except RejectError, OSError, RecursionError, pa.ArrowException:
         return relations  # The statement runs on the whole tables, and reports its own error.
 
     restricted = {name: _restrict_table(tables[name], span) for name, span in spans.items() if name in tables}

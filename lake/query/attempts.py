@@ -7,8 +7,6 @@ Limits: a stream is read ahead by `_AHEAD_ROWS` or `_AHEAD_BYTES`. If it runs ou
 continues it only if it begins with the same rows, which a query without a defined order may not.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time
@@ -125,7 +123,7 @@ def stream_attempts(
 
 def _generate_result(
     planned: Sequence[QueryLimits], start: Callable[[QueryLimits], AbstractContextManager[BatchStream]]
-) -> Generator[pa.Schema | pa.RecordBatch | None, None, None]:
+) -> Generator[pa.Schema | pa.RecordBatch | None]:
     """Yield the schema, the batches, and then None for ever. A short result gives up its turn before the schema."""
     checksums: list[int] = []
     ahead: deque[pa.Schema | pa.RecordBatch] = deque()

@@ -1,7 +1,5 @@
 """Split record batches by size, so that a service can handle any result in bounded memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import pyarrow as pa

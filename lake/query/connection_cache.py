@@ -15,8 +15,6 @@ would wait for threads that it does not have. No instance is used for a new quer
 also closes those that it has not used for `IDLE_MAX_S` (see `start_closing_idle_databases()`).
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import re

@@ -3,8 +3,6 @@
 Limits: one extra thread runs during each query that has a time limit, can be cancelled, or runs in the main thread.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -6,8 +6,6 @@ knows tables (`pg_class`) and settings that a lake's queries cannot use. Control
 Limits: a list shows at most `NAMES_MAX` names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 

@@ -5,8 +5,6 @@ UHUGEINT stays a number, as `md5_number(device) % 10` must, and a value that doe
 wider decimals are no alternative, because neither Polars nor DuckDB reads them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

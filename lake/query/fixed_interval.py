@@ -1,7 +1,5 @@
 """A type of query parameter that Python does not have."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

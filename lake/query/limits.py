@@ -1,7 +1,5 @@
 """The conditions under which a query runs: its resources, its time zone, and a way to cancel it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import dataclass

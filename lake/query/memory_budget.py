@@ -8,8 +8,6 @@ ingestion and alarms need, so it is attempted with less first:
 3. Some queries cannot spill, such as a median. They keep their turn, and run with their own limits.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

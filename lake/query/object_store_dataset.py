@@ -6,8 +6,6 @@ a few large ranges. A file is not accessed until it is scanned, except by the ca
 Limits: pyarrow reads ahead the row groups of four files at a time, outside DuckDB's memory limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import pyarrow.dataset

@@ -9,8 +9,6 @@ Example:
     [datetime.date(2026, 1, 2), '2026-01-02', nan]
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

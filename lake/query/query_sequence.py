@@ -3,8 +3,6 @@
 Only one of them runs at a time, and each has the limits that it was prepared with.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import repeat
@@ -58,9 +56,7 @@ def stream_sequence(queries: Sequence[PreparedQuery], batch_rows: int) -> Iterat
         yield ResultStream(next(items), read_batch)
 
 
-def _generate_result(
-    queries: Sequence[PreparedQuery], batch_rows: int
-) -> Generator[pa.Schema | pa.RecordBatch | None, None, None]:
+def _generate_result(queries: Sequence[PreparedQuery], batch_rows: int) -> Generator[pa.Schema | pa.RecordBatch | None]:
     """Yield the schema, the batches, and then None for ever."""
     for number, query in enumerate(queries):
         with stream_query(*query, batch_rows=batch_rows, keep=True) as result:

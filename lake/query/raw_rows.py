@@ -1,7 +1,5 @@
 """Helpers that read rows exactly as they are stored, for deletions and maintenance that copy them into new files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import pyarrow as pa

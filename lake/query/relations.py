@@ -1,7 +1,5 @@
 """Describe the tables that a query reads, and build the SQL of DuckDB's views over them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING

@@ -7,8 +7,6 @@ the stream begins is the JSON body of a response with status 400 or 503. If the 
 the metadata NOTE_KEY comes first.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ Only `render()` and the table for Jupyter omit rows or truncate cells. The text 
 the years 1 to 9999.
 """
 
-from __future__ import annotations
-
 import html
 import io
 from collections.abc import Collection, Iterator

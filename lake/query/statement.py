@@ -1,7 +1,5 @@
 """Start one SELECT on a DuckDB connection, and translate DuckDB's errors into Edgewater's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse the times by which users select rows and snapshots."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta

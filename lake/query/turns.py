@@ -4,8 +4,6 @@ Limits: processes do not wait for each other. A query that has waited for `WAIT_
 is, because the reader of that one's rows may be waiting for it.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

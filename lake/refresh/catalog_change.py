@@ -4,8 +4,6 @@ Guarantees: every change advances one consumer position. So of two concurrent ch
 again on a snapshot that has the other.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

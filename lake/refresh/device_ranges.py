@@ -10,8 +10,6 @@ memory. After a crash the part starts again, and the ranges that were stored alr
 Limits: the sample takes one more pass over the part's times. One device is never divided.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import msgspec

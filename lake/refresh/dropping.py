@@ -4,8 +4,6 @@ The first write under the name replaces the columns (see `transaction_stager.py`
 a stream has written there can be dropped, and a table that a user created before its name was reserved.
 """
 
-from __future__ import annotations
-
 from edgewater.errors import RejectError
 from edgewater.text.plurals import count_of
 from lake.commits import Commits

@@ -4,8 +4,6 @@ Such a *placeholder* has the mark of a dropped table whose name has been taken a
 its columns, but writers do not: the first rows replace them, as if there had been no table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pyarrow as pa

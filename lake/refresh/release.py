@@ -4,8 +4,6 @@ A released table keeps its rows and is the user's. Its progress is cleared, whic
 go on. The progress is kept aside, so that taking the table up again is like restarting a job that was stopped.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.protocol.decoding_types import prepare_type

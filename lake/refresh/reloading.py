@@ -4,8 +4,6 @@ The table must also lose the stream's columns, because they keep it open to stre
 columns, so this takes two transactions. Between them the table is missing, and the jobs that read it wait.
 """
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from edgewater.errors import RejectError, RetryError

@@ -1,7 +1,5 @@
 """Plan the smallest practical change that gives a region of a derived table its recomputed rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

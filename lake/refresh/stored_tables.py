@@ -7,8 +7,6 @@ Limits: a table is refreshed at most every `INTERVAL_S`, except while it catches
 and failing ones, get a tenth of the time, but pause for at most `PAUSE_S_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Pin the columns of `wide` that the views of jobs use (see `pinned_columns.py`). No engine refreshes a view."""
 
-from __future__ import annotations
-
 from edgewater.errors import RejectError
 from lake.commits import Commits
 from lake.derived.catalog_listing import list_entries

@@ -3,8 +3,6 @@
 Guarantees: no message or `repr()` contains the password, even if it was written into the URL.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re

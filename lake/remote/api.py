@@ -3,8 +3,6 @@
 Limits: the console's limits on time and memory apply, whatever the caller allows. It keeps a snapshot for an hour.
 """
 
-from __future__ import annotations
-
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence

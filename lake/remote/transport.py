@@ -6,8 +6,6 @@ are not followed, and proxy variables are not used. A result that was cut off ra
 Limits: connecting may take CONNECT_TIMEOUT_S, and the console may be silent for READ_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

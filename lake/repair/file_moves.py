@@ -1,7 +1,5 @@
 """The two file operations that only a repair needs: replace a file, and keep a file where vacuum never looks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -5,8 +5,6 @@ the state before it. The consumer positions go back too, so workers read the lat
 The tombstones of erased devices do not go back.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Describe what a lake loses with a file. The table `edgewater_losses` has a row for each file that was given up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time

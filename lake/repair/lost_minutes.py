@@ -4,8 +4,6 @@ Each function takes a snapshot without the lost files. As with any deletion, min
 `readings` are not changed, because their readings may have expired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 

@@ -4,8 +4,6 @@ Limits: a minute knows its values, and the times of its first and last reading. 
 another column only, the minute agrees with the reading as it was before.
 """
 
-from __future__ import annotations
-
 from edgewater.protocol.streams import READINGS, UNSET_CLOCK
 from lake.repair.row_sets import RowSet, RowWorkspace
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -4,8 +4,6 @@ The record is in `run/`, which no backup has. A restore records the backup that 
 the original: those have another history, whose transaction records and databases must not be mixed into this one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable
@@ -81,7 +79,7 @@ def check_backup_tables(backup: Path) -> None:
 def _read_record(path: Path) -> BackupRecord | None:
     try:
         return msgspec.convert(json.loads(path.read_bytes()), prepare_type(BackupRecord))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (OSError, ValueError, *DECODE_ERRORS) as error:
         raise StopError(f"{path}, which says where the newest backup is, cannot be read: {error}") from error

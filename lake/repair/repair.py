@@ -10,8 +10,6 @@
 Guarantees: without confirmation no row is removed. A repair that was interrupted can be run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from io import BytesIO

@@ -11,8 +11,6 @@ Limits: the candidates of a table are written to the temporary folder a few time
 newer intact file has its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 Limits: memory holds what DuckDB needs for one query, and one chunk of its result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Find older files that may have the rows of lost ones: those of a backup, and those that the lost files replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Carry erasures over a rollback of the transaction log, which would otherwise bring the devices' rows back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -6,8 +6,6 @@ own is computed again, and its frozen results are marked as incomplete.
 Guarantees: the removal, the record and the changes to `readings_1m` and to the jobs' progress are one transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import chain

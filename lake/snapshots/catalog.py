@@ -1,7 +1,5 @@
 """The table `job_catalog`: which job owns each table, and how the table is defined."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 

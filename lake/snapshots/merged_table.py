@@ -1,7 +1,5 @@
 """The view through which queries read a stored table. `merging.py` builds it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial

@@ -15,8 +15,6 @@ they cost no data file, and a process that no longer owns a table is fenced when
 An empty state means that there is none: positions cannot be removed.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection, Iterable, Mapping
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Turn a limit in bytes into a limit in rows, for queries that hold pictures or arrays in memory."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from lake.tables.large_values import has_large_values

@@ -11,8 +11,6 @@ Guarantees: a saved query runs under the same restrictions as every other query.
 Limits: a query has at most `TEXT_MAX` characters.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

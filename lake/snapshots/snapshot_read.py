@@ -6,8 +6,6 @@ in the reader's query. DuckDB's error names neither the table nor the device.
 Guarantees: a query that works runs no probe. The search for the device gets what is left of the query's time limit.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The interface that a local and a remote snapshot share. Code that may be given either must use only this."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime

@@ -3,8 +3,6 @@
 Limits: only the snapshots of the last `snapshots_kept_s` are available.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from edgewater.errors import RejectError, RetryError, quote_value

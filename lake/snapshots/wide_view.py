@@ -10,8 +10,6 @@ for it (see `maintenance/column_recorder.py`), and jobs keep the types too (see 
 Limits: with more than NAMES_MAX names, a query may get only some of the columns (see `wide_selection.py`).
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ condition with a `time_bucket()` that follows a local clock.
 Limits: a condition has at most `CHARACTERS_MAX` characters.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

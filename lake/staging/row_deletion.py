@@ -9,8 +9,6 @@ This module only reads. `staging.stage()` writes the rows that `Removal.rest` yi
 Limits: memory holds the table's file list and one new file, of about `ROWS_MAX` rows or `BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ Other Delta readers need every file to have its table's types (docs/adr/0005-lak
 Limits: the table's files may total at most `WIDENED_BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import pyarrow.compute as pc

@@ -12,8 +12,6 @@ later, like all unused files of a committed staging id.
 Limits: there are at most `ROUNDS_MAX` rounds. Memory holds one new file, of about `ROWS_MAX` rows or `BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 

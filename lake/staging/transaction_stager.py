@@ -1,7 +1,5 @@
 """The first phase of a transaction: check its rows, write its files, and rewrite the tables whose columns widen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Find the lake that a data directory stands for, and apply the one rule by which all commands find theirs."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

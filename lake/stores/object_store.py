@@ -14,8 +14,6 @@ Limits: an operation is retried for `RETRY_S` with randomized exponential backof
 `NAMES_MAX` names. An upload has `PARTS_AT_ONCE` parts of `PART_BYTES` in flight.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import tempfile
@@ -145,7 +143,7 @@ class ObjectStorage:
         def put() -> bool | None:
             try:
                 obstore.put(self._store, path, content, mode="create", use_multipart=False)
-            except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+            except exceptions.AlreadyExistsError, exceptions.PreconditionError:
                 # obstore also raises this for status 409: two puts collided, and possibly neither took effect.
                 return False if self._exists(path) else None
             return True

@@ -7,8 +7,6 @@ Limits: a reason has at most `REASON_CHARACTERS_MAX` characters. Only the code a
 are kept, because the rest may contain an access key id.
 """
 
-from __future__ import annotations
-
 import re
 
 from edgewater.errors import StopError, redact_url

@@ -10,8 +10,6 @@ Limits: S3 allows bucket names of 3 to 63 characters and object keys of 1024 byt
 `PREFIX_BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

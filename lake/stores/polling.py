@@ -8,8 +8,6 @@ Guarantees: the signal file is only a hint. If it is missing or not writable, ch
 Limits: polls are `INTERVAL_MIN_S` to `INTERVAL_MAX_S` apart. A signal file has at most `_SIGNAL_BYTES_MAX`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import math

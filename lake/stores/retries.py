@@ -6,8 +6,6 @@ it makes only a few attempts, inside each of ours.
 Limits: pyarrow reports the cause of a failure only as text.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import time

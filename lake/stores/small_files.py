@@ -6,8 +6,6 @@ Limits: a process keeps `CACHE_BYTES_MAX` of files up to `FILE_BYTES_MAX`. A que
 not use the cache, because it would have to wait for them before it starts.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence

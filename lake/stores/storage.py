@@ -12,8 +12,6 @@ with `sync_files()`.
 Limits: `read()` rejects objects over `OBJECT_BYTES_MAX`. `list()` holds one folder's names in memory.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random
@@ -247,7 +245,7 @@ class DirectoryStorage:
                 if size > OBJECT_BYTES_MAX:
                     raise LimitError(f"size of {path} in bytes", size, OBJECT_BYTES_MAX, "this is not a lake's file")
                 return file.read()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except PermissionError:
             raise
@@ -258,7 +256,7 @@ class DirectoryStorage:
         try:
             with _translate_disk_errors(f"listing {folder}"):
                 return os.listdir(self._prefix + folder)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
 
     def delete(self, path: str) -> None:
@@ -331,7 +329,7 @@ class DirectoryStorage:
     def size(self, path: str) -> int | None:
         try:
             return Path(self._resolve(path)).stat().st_size
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     def probe(self) -> bool:
@@ -378,7 +376,7 @@ def _translate_disk_errors(action: str) -> Iterator[None]:
     """Turn disk failures into RetryError. Missing files and denied permissions are left to the caller."""
     try:
         yield
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         raise
     except OSError as error:
         raise to_retry_error(error, action) from error

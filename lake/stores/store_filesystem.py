@@ -1,7 +1,5 @@
 """The file system through which pyarrow reads the data files of an object store."""
 
-from __future__ import annotations
-
 import pyarrow.fs
 
 from lake.stores.object_store_url import CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S, StoreAddress

@@ -19,8 +19,6 @@ Limits: the cost is one pass over the rows, plus a sort if they are out of order
 batch's length.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ They are declared in the lake, so that every snapshot shows a column that a stor
 `schema.add_builtin_columns`).
 """
 
-from __future__ import annotations
-
 from lake.transaction_log.records import Column
 
 

@@ -1,7 +1,5 @@
 """Descriptions of the built-in tables' columns, which are shown to users with a table's schema."""
 
-from __future__ import annotations
-
 _PROVENANCE_DESCRIPTIONS = {
     "device": "the device that measured it",
     "epoch": "the producer session (one opening of the device's spool) that accepted it",

@@ -8,8 +8,6 @@ skip row groups by such a column.
 
 A file without any bounds is never skipped, so it takes no column off the list."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -23,8 +23,6 @@ checkpoint is written every `COMMITS_BETWEEN_CHECKPOINTS` commits (`COMMITS_BETW
 store). Each checkpoint deletes at most `_DELETIONS_PER_COMMIT_MAX` old log files per commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ and then published with `Storage.create()`. After `kill -9`, that temporary fold
 Limits: one extra copy of the checkpoint is held in memory.
 """
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

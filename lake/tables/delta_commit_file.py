@@ -5,8 +5,6 @@ this writes one JSON action per line and no newline after the last. `DeltaLog` t
 truncated by a power loss. The same arguments always give the same bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

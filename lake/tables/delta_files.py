@@ -1,7 +1,5 @@
 """Read which files a version of a table has, from its Delta log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

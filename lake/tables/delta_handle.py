@@ -4,8 +4,6 @@ It translates between deltalake's types and those of the transaction log. Nothin
 does that. Every function may raise one of `DELTA_ERRORS`.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator, Mapping

@@ -10,8 +10,6 @@ Limits: the cache of a storage holds one checkpoint and at most `VERSIONS_MAX` l
 `CACHE_BYTES_MAX` in all.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import tempfile
@@ -55,7 +53,7 @@ def read_checkpoint_hint(storage: Storage, folder: str) -> int | None:
     content = storage.read(f"{folder}/_delta_log/{HINT}")
     try:
         return int(json.loads(content)["version"]) if content else None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None  # A power loss truncated it. Delta readers ignore it, and the next checkpoint replaces it.
 
 

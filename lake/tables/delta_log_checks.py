@@ -1,7 +1,5 @@
 """Find damage in a Delta log: files that a power loss has torn, and versions that contradict the transaction log."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

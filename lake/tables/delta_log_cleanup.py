@@ -9,8 +9,6 @@ Guarantees: deleting the files in the returned order leaves no gap, wherever it 
 Limits: the Delta log is listed once, and all its names are held in memory.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 

@@ -8,8 +8,6 @@ Guarantees: a transaction is never divided, so each version is a state that the 
 Limits: a stream misses the rows of a transaction that also deletes from the table, and cannot follow a change of types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -7,8 +7,6 @@ Guarantees: damage to either the key or the value does not make a file pass for 
 checksum. A file under the name of another is damaged. An outage of the storage raises RetryError.
 """
 
-from __future__ import annotations
-
 import io
 import zlib
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ name ends in `.parquet` and sorts before every data file, so a reader of the fol
 it, so Delta readers ignore it. It is never deleted.
 """
 
-from __future__ import annotations
-
 import logging
 
 from edgewater.errors import RetryError

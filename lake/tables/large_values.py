@@ -3,8 +3,6 @@
 Work that is otherwise bounded by a number of rows is bounded by bytes where a table has such a column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pyarrow as pa

@@ -12,8 +12,6 @@ The view has one partial row for each reading. Queries merge them like stored on
 Limits: the state has the last `_SWITCHES_MAX` switches, for snapshots that are older than the last one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Add the name of a new table to OWN_TABLES. Streams, steps and queries then canno
 prefix `edgewater_` alone reserves nothing, because users may have used it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from lake.tables.schema import BUILTIN_TABLES, JOB_CATALOG, JOB_MEMORY, JOB_TABLES, STORED_HOURS

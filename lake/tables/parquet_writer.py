@@ -16,8 +16,6 @@ Parquet's own statistics omit NaN, yet readers assume that they cover all values
 file is known to have no NaN before it is written.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ one record, or a list or generator of those. A record is a dict, a dataclass or 
 This module imports neither pandas, Polars nor numpy. Their values are recognized by their interfaces.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from array import array

@@ -1,7 +1,5 @@
 """Convert between rows and regions: find the region that rows occupy, and select a region's rows in SQL."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

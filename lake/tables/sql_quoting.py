@@ -1,7 +1,5 @@
 """Quote identifiers and string literals for SQL."""
 
-from __future__ import annotations
-
 
 def quote_identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'

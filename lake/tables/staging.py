@@ -8,8 +8,6 @@ Limits: the rows appended to a table become one file, with row groups of `parque
 over `records.INLINE_STATE_BYTES_MAX` becomes a file.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ A wider type holds every value of a narrower one, except for `long` to `double`.
 integer beyond 2^53 that has no exact double is rejected.
 """
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pyarrow.compute as pc
 

@@ -11,8 +11,6 @@ Limits: there is one thread per handle, and only while it holds the lease. It po
 in an idle object store once a second (see `PollIntervals`).
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import threading

@@ -10,8 +10,6 @@ Limits: a checkpoint's size grows with `LogState.entries`. `is_checkpoint_due()`
 small, constant fraction of what the records cost.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.errors import StopError

@@ -6,8 +6,6 @@ forward jumps. A jump ends when the clock returns, when the user confirms the cl
 Limits: a server that was off cannot be told from a wrong clock, and smaller steps are not noticed.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

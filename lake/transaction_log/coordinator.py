@@ -13,8 +13,6 @@ present. `commit()` can be repeated for the same prepared transaction, and gives
 Limits: once `PENDING_MAX` commits are waiting to be applied, preparing a transaction raises RetryError.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

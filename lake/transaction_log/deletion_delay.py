@@ -4,8 +4,6 @@ It is the state of one consumer position, so that all processes agree on it and 
 transaction log's rules or the lake's own snapshots. `maintenance/kept_history.py` carries it out.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.errors import StopError

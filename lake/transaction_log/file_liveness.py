@@ -17,8 +17,6 @@ Guarantees: a deletable file stays deletable forever, so using an outdated log s
 Limits: the cost is one pass over the pending commits and consumer positions, and one lookup per file.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from lake.stores import paths

@@ -1,7 +1,5 @@
 """Find or create a lake at a path or URL. A lake is recognized by its identity file, `lake.json`."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -11,8 +11,6 @@ Limits: a checkpoint has about 100 spans for each table. Only entries of similar
 recent transaction stays precise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

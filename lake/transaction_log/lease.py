@@ -8,8 +8,6 @@ seen to be dead on the same machine loses it immediately. A long round of applyi
 `RENEWALS_MAX` times, because it might be hanging.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

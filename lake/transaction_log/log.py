@@ -18,8 +18,6 @@ Limits: `add()` tries `ATTEMPTS_MAX` numbers before it raises RetryError. Openin
 records after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Find damage in the files without which a lake cannot be opened: its identity, its records and its checkpoints."""
 
-from __future__ import annotations
-
 import zlib
 from typing import TYPE_CHECKING
 

@@ -23,8 +23,6 @@ removal is published, and a snapshot for as long after the next one is published
 are remembered.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 

@@ -6,8 +6,6 @@ that `refresh()` has returned before, so its caller is in the position of a proc
 Limits: the state from `poll()` lacks at most the last minute of other machines' records (`stores/polling.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 

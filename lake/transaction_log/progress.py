@@ -1,7 +1,5 @@
 """Summarize which transactions are committed and which of them are visible to readers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from lake.transaction_log.log_state import LogState

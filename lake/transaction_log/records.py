@@ -11,8 +11,6 @@ Limits: a record has at most `RECORD_BYTES_MAX`. One commit adds or removes at m
 most `LINKS_MAX` consumer positions. Job state of up to `INLINE_STATE_BYTES_MAX` is stored inside the record.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ Times are microseconds since 1970. A row without a time counts as later than all
 Limits: a region has at most `SPANS_MAX` spans. A span names at most `DEVICES_MAX` devices, or else covers all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 

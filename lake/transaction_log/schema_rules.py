@@ -14,8 +14,6 @@ columns, but one of them is rejected if types change.
 Limits: a table has at most `COLUMNS_MAX` columns.
 """
 
-from __future__ import annotations
-
 from lake.stores.paths import staging_base
 from lake.transaction_log.log_state import LogState, merge_schemas
 from lake.transaction_log.records import Column, Decision

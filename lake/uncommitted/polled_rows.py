@@ -4,8 +4,6 @@ Guarantees: a reader never loses a row that it saw before. If a file may have be
 committed, the transaction log is read before the new files are shown.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """How one handle exposes its uncommitted rows and reads those of all workers (see `uncommitted_rows.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -15,8 +15,6 @@ Limits: a file has at most `UNCOMMITTED_BYTES_MAX` of rows and job state. If a w
 commits its previous file, the added rows disappear for a few seconds, until the worker has read them again.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence

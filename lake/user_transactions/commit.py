@@ -11,8 +11,6 @@ transaction log decides the outcome, or an error says that the outcome is unknow
 Limits: the commit gets `ATTEMPTS_MAX` attempts within `timeout_s`. Publication then gets `PUBLISH_TIMEOUT_S`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

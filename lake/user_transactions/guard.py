@@ -3,8 +3,6 @@
 Users may still delete frozen and final rows.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from edgewater.errors import RejectError

@@ -9,8 +9,6 @@ partial rows. Maintenance aborts a user's rebuild that takes longer than `snapsh
 `staging_expires_after` records.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
@@ -176,7 +174,7 @@ class MinuteRebuild(PreparedTransaction):
 
     def _aggregate(
         self, readings: LiveTable, group: Sequence[SourceFile], rest: Callable[[], None]
-    ) -> Generator[pa.Table, None, None]:
+    ) -> Generator[pa.Table]:
         locations = locate_verified_files(self._storage, READINGS, group)
         columns = add_builtin_columns(readings.columns, READINGS)
         evolved = readings.evolved or columns != readings.columns

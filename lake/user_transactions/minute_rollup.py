@@ -11,8 +11,6 @@ Limits: the keys and the new partial rows of the affected minutes are held in me
 `_RANGES_MAX` time ranges.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -9,8 +9,6 @@ are kept longer, it is also refused until the hours of such minutes are stored.
 Limits: that check reads both tables once, within `_LIMITS`. `minute_rebuild.py` has the limits of the way back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ Guarantees: the mode of an existing lake never changes here. If its creator is k
 another writer's readings come first, the new lake keeps the table.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

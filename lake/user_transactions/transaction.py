@@ -11,8 +11,6 @@ Limits: up to `APPENDED_BYTES_MAX` of appended rows are held in memory until the
 streamed (see `row_deletion.py`). Conflicts are retried at most `commit.ATTEMPTS_MAX` times within `timeout_s`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from types import TracebackType

@@ -3,8 +3,6 @@
 A series macro sees only the rows that it is given, and a sensor of numbers reports `unavailable` as a text.
 """
 
-from __future__ import annotations
-
 from edgewater.protocol.streams import READINGS, READINGS_TEXT
 
 READINGS_ALL = "readings_all"

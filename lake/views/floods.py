@@ -8,8 +8,6 @@ device that looks like a flood there. `FloodWatch` searches only while the lake 
 their number has changed or while it warns, and for at most a twentieth of the time.
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Sequence

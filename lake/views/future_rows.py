@@ -4,8 +4,6 @@ A row is *ahead* if its `ts` is over a minute after its `received_at`. A row wit
 not depend on the current time, so a snapshot always gives the same answer.
 """
 
-from __future__ import annotations
-
 AHEAD_US = 60_000_000
 # Adding an interval to a time with a zone would use the calendar, which is much slower.
 IS_AHEAD_SQL = f"coalesce(epoch_us(ts) > epoch_us(received_at) + {AHEAD_US}, ts > received_at, false)"

@@ -3,8 +3,6 @@
 What is set for all devices (`*`) comes last. Inherited values are never stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from edgewater.protocol.names import CHILD_SEPARATOR, get_gateway

@@ -5,8 +5,6 @@ merged in here, by the rules of `latest_view.py`. tests/property/test_latest_row
 answer.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator

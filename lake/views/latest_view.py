@@ -17,8 +17,6 @@ of the file, and the answer is exact for any snapshot. `latest_rows.py` applies 
 Limits: the cost is one row for each reading in each summary, and two passes over the files that have none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

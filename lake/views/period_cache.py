@@ -11,8 +11,6 @@ Limits: a process keeps the ANSWERS_MAX answers that were used last, up to BYTES
 and times, so a late row of any reading ends the answers about its device.
 """
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import math

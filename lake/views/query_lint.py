@@ -1,7 +1,5 @@
 """Find SQL that is valid, but whose result is probably not what its author means."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from lake.query.syntax.analysis import analyze_query

@@ -1,7 +1,5 @@
 """The schemas of the device registry's tables, and the SQL views `devices` and `device_readings` over them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Limits: DuckDB has to bind a view to find its columns, which takes about 50 ms. 
 table's columns, a job's definition or the names of the readings change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -94,7 +92,7 @@ def list_tables(
             if name not in schemas:
                 schemas[name] = _describe(snapshot, name, limits, is_confined=is_confined)
             tables.append(ListedTable(name, schemas[name], is_computed))
-        except (QueryCancelledError, QueryTimeoutError):
+        except QueryCancelledError, QueryTimeoutError:
             raise
         except RejectError as error:
             tables.append(ListedTable(name, pa.schema([]), is_computed, str(error)))

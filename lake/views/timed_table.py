@@ -1,7 +1,5 @@
 """A table together with the time range of each of its files, by which a query leaves out files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 

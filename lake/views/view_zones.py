@@ -10,8 +10,6 @@ Limits: such a view is computed for all devices and for the times that `time_fil
 limits on time and memory.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

@@ -8,8 +8,6 @@ Each row of the view must give exactly one row of the result if it passes the fi
 answer when it is run again. `wide_range.py` then finds the times of those rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any

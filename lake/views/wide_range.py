@@ -12,8 +12,6 @@ Limits: this is done for up to `LIMIT_MAX` rows, in lakes with at least `LAKE_RO
 `PERIOD_READINGS_MAX` readings, or those of one instant. A filter that few rows pass may need probes of the whole lake.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Sequence
@@ -78,7 +76,7 @@ def restrict_wide(
         if query is None or not 0 < query.rows <= LIMIT_MAX:
             return relations, sql
         times = _Search(query, wide, tables, limits).find_times()
-    except (RejectError, OSError, pa.ArrowException):
+    except RejectError, OSError, pa.ArrowException:
         return relations, sql  # The statement runs on the whole view, and reports its own error.
 
     condition, periods = _describe_times(sorted({*times}), is_sparse=bool(query.value_filter))

@@ -11,8 +11,6 @@ the error has the command that cleans up.
 Limits: a complete view has at most `COMPLETE_COLUMNS_MAX` columns.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence

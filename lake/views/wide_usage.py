@@ -1,7 +1,5 @@
 """Find out from its syntax tree whether a query can use columns of `wide` without naming them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree

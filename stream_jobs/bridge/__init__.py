@@ -15,5 +15,3 @@
 
 docs/internals/acknowledgements.md describes the protocol. In the code, `epoch` is the id of a producer session.
 """
-
-from __future__ import annotations

@@ -9,8 +9,6 @@ Limits: nonces are stored for `devices_max` devices. Beyond that, the device wit
 send a hello again. One message covers at most HELLO_EPOCHS_MAX producer sessions; the others follow in the next flush.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@ Limits: at most `mqtt_url.BROKERS_MAX` brokers. While the receiver is full, no b
 turns at being read first.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Collection, Iterable, Sequence
 

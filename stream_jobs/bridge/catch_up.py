@@ -4,8 +4,6 @@ Guarantees: ordinary checkpoints save the progress, so a bridge that is killed r
 no shards before it has caught up, so any bridge writes these checkpoints, but only while no other one is further.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

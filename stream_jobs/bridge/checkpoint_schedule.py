@@ -7,8 +7,6 @@ A bridge receives no messages while it queries the log. It therefore remembers t
 of reading them back.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

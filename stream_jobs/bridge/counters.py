@@ -3,8 +3,6 @@
 They are informational and are lost when the process exits.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import InitVar, asdict, dataclass
 from typing import Any

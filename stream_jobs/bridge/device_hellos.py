@@ -5,8 +5,6 @@ A hello lists the batches that a device still has in its spool. The reply says w
 Limits: at most HELLOS_MAX hellos are queued. Further ones are dropped, and their devices ask again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 

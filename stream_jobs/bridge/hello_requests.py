@@ -7,8 +7,6 @@ Limits: PER_TICK requests are sent at a time, so that the bridge can keep up wit
 of only one shard are in memory at a time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 

@@ -8,8 +8,6 @@ failed. The device then sends the batch again.
 Limits: the bridge stops reading messages once `bytes_max` or `records_max` is reached; see `has_capacity`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The loop's age is measured in the group member's thread, so a loop that hangs is reported too.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 

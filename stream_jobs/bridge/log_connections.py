@@ -1,7 +1,5 @@
 """Hold a bridge's Kafka client and producer, and notice when either has reconnected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from stream_jobs.kafka_client import Producer

@@ -7,8 +7,6 @@ The only bodies that are decoded here are those of a gateway's children, for pre
 fails.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache

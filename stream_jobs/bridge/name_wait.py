@@ -6,8 +6,6 @@ Limits: after a kill, the bridge waits until its own earlier session has timed o
 members, the bridge joins.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

@@ -14,8 +14,6 @@ Limits: there is one entry for each session with appends in flight, and at most 
 closed sessions. When the oldest is evicted, one of its records may be appended twice.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum

@@ -7,8 +7,6 @@ to send more, so they are suspended while any device has a backlog. Only a short
 Limits: the pause and the longer linger together delay a message by at most 0.1 s more than the default `linger_s`.
 """
 
-from __future__ import annotations
-
 from edgewater.limits import KIB
 
 READ_PAUSE_S = 0.03

@@ -7,8 +7,6 @@ on the ring that has room for it.
 Guarantees: the result depends only on the arguments. An assignment that is complete and balanced stays as it is.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

@@ -8,8 +8,6 @@ Limits: that topic is checked once per TABLE_POLL_INTERVAL_S, and less often whi
 reloaded only if its end offset or last record has changed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

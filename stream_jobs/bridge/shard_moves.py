@@ -15,8 +15,6 @@ Limits: at most MARKERS_MAX markers are in flight. A shard is not released if it
 would exceed MARKER_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ Guarantees: a checkpoint counts only if all its parts are in the log. Its positi
 deleting the records before a position never breaks the checkpoint there. Other records may lie between the parts.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

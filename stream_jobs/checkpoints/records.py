@@ -14,8 +14,6 @@ Limits: a state larger than CHECKPOINT_BYTES_MAX is not written, and raises a se
 than a message of the log is written in parts; see `parts.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Devices whose batches were lost reveal that in their hello, and gap records with
 Limits: one record at a time and at most CHECKPOINTS_MAX checkpoints are in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol

@@ -4,8 +4,6 @@ The log's length does not reveal that. So every reader stores, along with its of
 it (`record_crc32`), and rereads that record when it resumes. A different record there raises LogChangedError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

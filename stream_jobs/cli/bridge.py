@@ -5,8 +5,6 @@ The exit status is 0 after SIGTERM or SIGINT. It is 1 if an operator must interv
 Limits: shutdown takes at most `stop_timeout_s` plus the log's timeout.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import threading

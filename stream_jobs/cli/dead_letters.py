@@ -5,8 +5,6 @@ The first three come from the `lake` package. `replay` is defined here because i
 Limits: `replay` processes the newest `--limit` dead letters, and prints the reasons for FAILURES_SHOWN_MAX failures.
 """
 
-from __future__ import annotations
-
 import argparse
 import copy
 import sys

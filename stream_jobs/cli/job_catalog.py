@@ -1,7 +1,5 @@
 """The commands `edgewater jobs list|rename|delete`, which work on the lake's catalog and need no job file."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from pathlib import Path

@@ -4,8 +4,6 @@
 worker run --job FILE.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import keyword

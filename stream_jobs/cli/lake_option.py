@@ -1,7 +1,5 @@
 """The option `--dir` of the commands that run a job's code and write to its lake."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Draw the progress bar of a rerun or a replay on standard error, if that is a terminal."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

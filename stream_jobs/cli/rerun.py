@@ -1,7 +1,5 @@
 """The command `edgewater jobs rerun FILE.py`, which backfills a job's stateful steps with the file's current code."""
 
-from __future__ import annotations
-
 import argparse
 import copy
 import sys

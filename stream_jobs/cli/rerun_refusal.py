@@ -1,7 +1,5 @@
 """Explain why a rerun keeps the stored results, and what the user can do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import RejectError

@@ -1,7 +1,5 @@
 """Register `edgewater bridge` and `edgewater worker`. The services are imported only when they are run."""
 
-from __future__ import annotations
-
 import argparse
 
 

@@ -9,8 +9,6 @@ table that uses them, and is safe to repeat.
 Limits: the log has at most PARTITIONS_MAX partitions. Waiting for the bridges stops after `--timeout-s`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

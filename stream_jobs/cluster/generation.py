@@ -7,8 +7,6 @@ A generation lists a random id for each replacement of the first host. A counter
 restored from a backup counts again from an earlier number. `lake_generation.py` compares it with the lake's.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

@@ -7,8 +7,6 @@
 A stack is no cluster until a further host has joined, nor once the last of them has been retired.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -70,7 +68,7 @@ def read_host_name(directory: Path) -> str:
     """Return the name under which the data folder has joined a cluster, or else FIRST_HOST."""
     try:
         return (directory / HOST_NAME_FILE).read_text("utf-8", "replace").strip()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return FIRST_HOST
 
 
@@ -79,7 +77,7 @@ def read_cluster(directory: Path) -> Cluster | None:
     path = directory / HOSTS_FILE
     try:
         hosts = msgspec.json.decode(path.read_bytes(), type=prepare_type(tuple[Host, ...]))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except DECODE_ERRORS as error:
         raise StopError(f"{path} is damaged ({error}); delete it, and `up` gets it from the CA again") from None
@@ -92,7 +90,7 @@ def has_other_hosts(directory: Path) -> bool:
     """Return True if the data folder is in a cluster, or may be because its list of hosts cannot be read."""
     try:
         return read_host_name(directory) != FIRST_HOST or read_cluster(directory) is not None
-    except (StopError, OSError):
+    except StopError, OSError:
         return True
 
 

@@ -8,8 +8,6 @@ rejects every commit of a further host's other version, even if that host has no
 Limits: a further host makes one request every FETCH_INTERVAL_S. The first host makes none until its project changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -8,8 +8,6 @@ unless another host has been restored meanwhile. Once it is stored, the lake rej
 `up` runs `python -m stream_jobs.cluster.lake_generation URL DIR`, so that it need not import the lake's libraries.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 They are compared by the entries of one part of `ProjectDigests`, which `alarms/definition/rule_digests.py` computes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

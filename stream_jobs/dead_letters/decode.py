@@ -15,8 +15,6 @@ Limits: as in a worker, a step gets the rows of many letters at once, up to abou
 again is then processed alone, which gives its reason.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

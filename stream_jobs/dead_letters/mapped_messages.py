@@ -6,8 +6,6 @@ the values that it lists, or none. A letter stays while it has a row that its se
 be read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Only a file's code knows the name of its job. So the job files are run in their order, until all jobs are found.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any

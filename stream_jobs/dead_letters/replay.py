@@ -7,8 +7,6 @@ unchanged. If only a part of a third-party message still fails, the same transac
 Limits: a transaction covers at most LETTERS_MAX dead letters and about BYTES_MAX of payloads.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

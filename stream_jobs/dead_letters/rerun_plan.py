@@ -4,8 +4,6 @@ A failed row cannot be given to its step on its own, because the key's state has
 and its results are replaced from the earliest failed row on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Evaluate ranges of a final table's windows, each from the rows that the log had received when it closed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property

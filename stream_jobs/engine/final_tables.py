@@ -9,8 +9,6 @@ Limits: a transaction covers about `evaluation.ROWS_MAX` rows of the driving str
 While there are no results, the horizon is committed only every `IDLE_INTERVAL_S`, or as often as retention needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import datetime
 

@@ -4,8 +4,6 @@ An edit that would hide frozen values or change their keys is refused. Any other
 table's progress records that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Rename and delete jobs. Each is one transaction."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Compute the tables of jobs from scratch, with the real engines and a temporary lake. `JobKit` is built on this."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@ Guarantees: a job is registered in one transaction, or refused with the remedy a
 depend on the lake's state apply only to new and changed definitions, so a job that ran before starts again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ Spelling does not count: aliases, table names, subqueries, and columns that foll
 of a window, which `Plan.shape` covers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 

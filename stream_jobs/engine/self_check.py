@@ -7,8 +7,6 @@ Limits: a check runs at most every `INTERVAL_S`, on one thread, and checks take 
 exceeds `_TIMEOUT_S`, `_ROWS_MAX` or `_ARRAY_BYTES_MAX` decides nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

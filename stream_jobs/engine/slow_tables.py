@@ -4,8 +4,6 @@ Limits: a table is known to be slow only after one attempt, which is repeated af
 Slow tables wait for each other.
 """
 
-from __future__ import annotations
-
 from edgewater.system.clock import Clock
 from lake.snapshots.catalog import CatalogEntry
 

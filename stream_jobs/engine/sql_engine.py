@@ -3,8 +3,6 @@
 Guarantees: a query that fails or exceeds a limit stops only its own table, and the reason is in the table's progress.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Collection, Mapping

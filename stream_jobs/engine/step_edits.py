@@ -3,8 +3,6 @@
 `steps/definitions.py` says what the engine does with that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ Registration accepts an unchanged definition, so that the rest of its job still 
 project or a job look at those definitions again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Describe the tables of all jobs from the lake alone, for `jobs list`, `status` and the console."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Check the time zones of a job's tables and views, which keep the zone in which they were first registered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from edgewater.errors import RejectError

@@ -7,8 +7,6 @@ unless the clock is synchronized.
 Limits: the clocks of the message log and of this machine must differ by at most CLOCK_SKEW_MAX.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING

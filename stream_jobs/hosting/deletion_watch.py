@@ -1,7 +1,5 @@
 """Tell the process of a job without batch steps that `edgewater jobs delete` has removed its job."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any

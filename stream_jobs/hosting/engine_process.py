@@ -6,8 +6,6 @@ run directory gets a thread too, and a membership in its job's group.
 Limits: the run directory is read every INTERVAL_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -3,8 +3,6 @@
 Guarantees: no error ends the thread. After an unexpected one, the engine is created again from what the lake has.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

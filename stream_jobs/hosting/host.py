@@ -1,7 +1,5 @@
 """Build the threads that run SQL and steps from a worker's settings, and the engine of a job that shares none."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection

@@ -5,8 +5,6 @@ registered the job holds the libraries of a lake, about 100 MB, so it replaces i
 SQL, it just keeps the status file current. For stateful steps it loads the job file again and serves as their runner.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Choose the ages by which jobs freeze their results until maintenance has recorded some in the lake."""
 
-from __future__ import annotations
-
 from lake.compaction.retention_policy import parse_retention
 from stream_jobs.cluster.digests import is_further_host
 from stream_jobs.worker.settings import WorkerSettings

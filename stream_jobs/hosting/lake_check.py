@@ -1,7 +1,5 @@
 """Compare a worker's lake with that of its job's other workers, before it creates the lake or registers the job."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

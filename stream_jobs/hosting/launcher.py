@@ -8,8 +8,6 @@ Guarantees: a failure of the engine never affects the worker. The kernel kills t
 Limits: the catalog is checked every CHECK_INTERVAL_S. An engine that exits is restarted after 0.2 to 30 s.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

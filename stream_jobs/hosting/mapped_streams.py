@@ -1,7 +1,5 @@
 """Create the tables of the streams that a project's mappings declare, also when the settings are saved under `up`."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ On Linux the socket's name is abstract, so no file is left after a kill. Any loc
 sides check that the other belongs to the same user. A message is its length in 8 bytes, followed by MessagePack.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

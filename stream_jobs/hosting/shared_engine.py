@@ -1,7 +1,5 @@
 """The side of a job that leaves its tables to the default worker's engine process. It needs no lake."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping

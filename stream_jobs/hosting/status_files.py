@@ -1,7 +1,5 @@
 """How an engine process and the processes of jobs find each other: by their status files in the run directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar

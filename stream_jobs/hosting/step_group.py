@@ -8,8 +8,6 @@ A process whose lake the group refuses has no slots, and joins again once the me
 Limits: the work is divided among at most as many processes as the log has partitions, and at most SLOTS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -4,8 +4,6 @@ The default worker does this. It finds a process on its own machine by its statu
 member of the job's consumer groups. The status report drops the warning for a job of which it knows a process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Describe the derived tables for a status file, in a thread, so that a slow lake cannot make the status stale."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterator

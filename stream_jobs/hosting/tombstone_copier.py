@@ -5,8 +5,6 @@ The default job's worker does that whether or not it has partitions.
 Limits: a host that has journals reads the lake every INTERVAL_S. A stack that is no cluster never does.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

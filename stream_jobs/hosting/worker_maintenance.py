@@ -1,7 +1,5 @@
 """Connect a worker's maintenance thread to its lake, its log and its slots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ are converted before (`column_converter.py`).
 Limits: a table's COLUMNS_MAX counts its stored columns together with those of all rows in the buffer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

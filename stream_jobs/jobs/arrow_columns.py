@@ -23,8 +23,6 @@ Limits: memory use is about twice the size of the decompressed bodies. Python co
 dictionary entry. A column that several small batches have in common is converted once.
 """
 
-from __future__ import annotations
-
 import itertools
 import operator
 import struct

@@ -17,8 +17,6 @@ Guarantees: no value changes or leaves its row. `ts` and the provenance columns 
 Limits: siblings count towards a table's limit of columns, beyond which the lake rejects the batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tables of streams whose columns a job or a mapping declares. Without rows, they are empty and not missing."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from lake.commits import Commits

@@ -4,8 +4,6 @@ A worker runs this job unless it is given a job file. A stream that has no step 
 name. The lake adds the rows of `readings_1m` to a worker's transaction, if it stores that table.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

@@ -3,8 +3,6 @@
 A row that fails leaves the state unchanged, so the next rows of its key may fail for another reason.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ up to RECOVERY_MAX_S.
 Limits: a restart forgets the failures, which is right after an edit of the job.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.status.jobs import FailureEntry

@@ -8,8 +8,6 @@ through the user's own helpers cannot be detected, so `--functions` and `--jobs`
 that load the file make the final decision.
 """
 
-from __future__ import annotations
-
 import ast
 import warnings
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Its catalog entry has `options["final"]`: a list of [first window, grace period 
 periods stay in it, so that the view `<table>_late` has exactly the rows that were not counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from functools import partial

@@ -5,8 +5,6 @@ one window only. Its results for a range of windows are then the query over just
 window. All other streams are *joined streams*.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

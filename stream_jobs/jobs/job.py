@@ -10,8 +10,6 @@ Limits: a job has at most STEPS_MAX steps and QUERIES_MAX queries. The reason fo
 REASON_CHARACTERS_MAX characters, taken from the end of the traceback.
 """
 
-from __future__ import annotations
-
 import inspect
 import time
 import traceback
@@ -413,7 +411,7 @@ def _check_signature(name: str, function: Callable[..., Any], arguments: int) ->
         raise RejectError(f"step {name} is not a plain function; write `def {name}(rows):` and return a table")
     try:
         signature = inspect.signature(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return  # Some builtins have no signature.
     try:
         signature.bind(*[None] * arguments)

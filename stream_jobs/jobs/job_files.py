@@ -8,8 +8,6 @@ because the job would keep reloading itself.
 Limits: a job has at most DATA_FILES_MAX data files. Only the job that a process loaded last is observed.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import hashlib
@@ -157,7 +155,7 @@ def _list_short_strings(source: bytes) -> set[str]:
     try:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse(source)
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return set()  # Loading the file reports this.
     constants = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
     return {value for value in constants if isinstance(value, str) and len(value) <= _PATH_CHARACTERS_MAX}

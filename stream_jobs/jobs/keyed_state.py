@@ -5,8 +5,6 @@ This module defines the step and applies its codec. `stream_jobs.engine.steps` g
 Limits: with a codec, a key's state has at most CODEC_BYTES_MAX bytes. `state_fields.py` has the limit without one.
 """
 
-from __future__ import annotations
-
 import copy
 import traceback
 from collections.abc import Callable

@@ -9,8 +9,6 @@ file raises StopError with the line number before anything else starts.
 Limits: a file has at most FILE_BYTES_MAX bytes. What it does on import is not restricted.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 import os

@@ -3,8 +3,6 @@
 A column is followed by its name, through the job's own queries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from lake.derived.time_expressions import get_arguments, read_text

@@ -9,8 +9,6 @@ _RECOVERY_S. So neither bisection nor a backlog multiplies the limit.
 Limits: the limit is checked between calls, and starts again after a restart or a rebalance.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time

@@ -4,8 +4,6 @@ Limits: a query can be checked only against the inputs that exist. If it reads a
 column that a device may still send, its errors appear when it runs.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Convert Arrow batches to the dicts that stateful steps and alarm rules get."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import repeat
 from typing import Any

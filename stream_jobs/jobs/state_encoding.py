@@ -7,8 +7,6 @@ A state with extensions starts with EXTENDED_PREFIX. Earlier releases take that 
 they stop the step instead of misreading it.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -6,8 +6,6 @@ batch ends, and a tuple, a list that two fields share, or a state that is too la
 Limits: a key's state has at most STATE_BYTES_MAX bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import logging
@@ -54,7 +52,7 @@ class StateFields:
         if _are_primitive(map(type, state.values())) or _copy_flat_lists(state):
             try:
                 encoded = _encode_plain(state)
-            except (OverflowError, UnicodeError):
+            except OverflowError, UnicodeError:
                 encoded = encode_fields(state)  # This raises an error that names the field.
         else:
             encoded = encode_fields(state, is_extended=bool(self._mapping_names))

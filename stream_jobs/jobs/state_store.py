@@ -5,8 +5,6 @@ for the job's state. If two processes run the same job, the second is fenced whe
 the first has stored.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 

@@ -8,8 +8,6 @@ Guarantees: where a table may have a gap's results already, the gap is reported 
 Limits: a partition keeps its last OMISSIONS_MAX reports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Find steps without `key=` that name a table as their stream. They read the message log, so they get no rows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from edgewater.errors import StopError

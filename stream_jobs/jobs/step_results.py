@@ -1,7 +1,5 @@
 """Assign what a step of either kind has returned to its tables. `lake.tables.row_conversion` converts the rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

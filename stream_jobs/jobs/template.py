@@ -4,8 +4,6 @@
 table would cost every new project another process of 100 MB.
 """
 
-from __future__ import annotations
-
 JOB_TEMPLATE = '''"""Job {name}: compute 15-minute means, and collect the readings above a limit."""
 
 import pyarrow as pa

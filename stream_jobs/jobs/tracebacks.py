@@ -1,7 +1,5 @@
 """Format the traceback of a failed step for its dead letter."""
 
-from __future__ import annotations
-
 import os
 import traceback
 from pathlib import Path

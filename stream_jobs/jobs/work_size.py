@@ -3,8 +3,6 @@
 Only the time in the user's function counts. A slow store or an outage is no reason for smaller commits.
 """
 
-from __future__ import annotations
-
 import threading
 
 FIRST_ROWS = 100

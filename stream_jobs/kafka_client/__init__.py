@@ -11,8 +11,6 @@ Limits: every call has a timeout. A record has at most LOG_RECORD_BYTES_MAX byte
 connection's `record_bytes_max`. The caller must limit the appends in flight, because kafka-python does not.
 """
 
-from __future__ import annotations
-
 from .acls import ALARMS_GROUP, BRIDGE_GROUP, WORKER_GROUP, get_consumer_group
 from .client import LogClient, LogRecord, add_time_to_crc32, ensure_topics, record_crc32
 from .kafka_python import LogChangedError, MessageTooLargeError

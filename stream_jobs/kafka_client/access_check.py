@@ -1,7 +1,5 @@
 """Check whether a bridge or a worker could use the log with the given credentials, without changing anything."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from typing import NamedTuple

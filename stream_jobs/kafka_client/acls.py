@@ -9,8 +9,6 @@ Granting is idempotent and leaves ACLs that users have added in place, including
 sent in one request.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

@@ -6,8 +6,6 @@ in order. A record that has failed may still be in the topic.
 Limits: kafka-python fails all later records of an idempotent producer once the server has refused one.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict
@@ -50,7 +48,7 @@ def close_producer(producer: Any) -> None:
     """Close a producer without waiting for its queued records."""
     try:
         producer.close(timeout=0)
-    except (kafka_errors.KafkaError, OSError):
+    except kafka_errors.KafkaError, OSError:
         force_close(producer)
 
 

@@ -3,8 +3,6 @@
 The offsets that it returns cover only durable records. Every call has a timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 import zlib

@@ -4,8 +4,6 @@ Limits: a server that is not listening is detected within 2 s (`reachability.py`
 BOOTSTRAP_TIMEOUT_MS. If there are several, the first one that is tried gets _FIRST_ATTEMPT_MS on top of that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import time

@@ -5,8 +5,6 @@ kafka-python does not say when heartbeats go unanswered, so a thread asks the gr
 Limits: it uses one thread and one request a second, from `start()` on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

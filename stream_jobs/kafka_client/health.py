@@ -3,8 +3,6 @@
 Each method makes a few requests with a timeout, and returns only the topics or groups that it was asked for.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 This is the only module that imports kafka-python. The rest of the package imports what it needs from here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import warnings

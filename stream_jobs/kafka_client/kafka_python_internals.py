@@ -6,8 +6,6 @@ tests/repository/test_private_names.py fails if one of the names moves.
 
 # ruff: noqa: SLF001 - each function says why no public name serves
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Iterator, Sequence

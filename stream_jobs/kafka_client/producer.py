@@ -7,8 +7,6 @@ Limits: no request is larger than the connection's `message_bytes_max`. The call
 because kafka-python does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
@@ -182,5 +180,5 @@ class LogProducer:
         """Send what is queued for at most `timeout_s`, then fail the rest (each `done` is called) and close."""
         try:
             self._producer.close(timeout=timeout_s)
-        except (kafka_errors.KafkaError, OSError):
+        except kafka_errors.KafkaError, OSError:
             force_close(self._producer)

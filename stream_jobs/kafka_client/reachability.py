@@ -7,8 +7,6 @@ password. The embedded log warns of requests that it does not know, so no probe 
 Limits: at most two connections per server, with CONNECT_TIMEOUT_S to connect and TLS_TIMEOUT_S for each step of TLS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

@@ -1,7 +1,5 @@
 """List the topics and permissions that an administrator must provide, for `edgewater cluster topics`."""
 
-from __future__ import annotations
-
 from edgewater.protocol.topics import LOG_STATUS
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns

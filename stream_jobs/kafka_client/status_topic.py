@@ -3,8 +3,6 @@
 Every call has a timeout. RetryError means that the log is unavailable, and StopError that the topic cannot be used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ Guarantees: if the log has three or more nodes, an acknowledged record survives 
 replicas, two of them in sync for each append, and no unclean leader election.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 

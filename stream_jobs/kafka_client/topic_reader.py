@@ -9,8 +9,6 @@ Limits: one read returns at most RECORDS_MAX records, and fetches 1 MiB per part
 larger). Every call has a timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Mapping

@@ -6,8 +6,6 @@ sync and no unclean leader election, whatever the cluster's defaults are.
 Creating topics is idempotent, and safe if two processes do it at once. Every call has a timeout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Collection, Iterator, Mapping

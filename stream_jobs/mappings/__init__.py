@@ -20,5 +20,3 @@ A mapping is a set of rules that says which topics to read and how their payload
 series of batches from one sender. Its id is the `epoch`, and `seq` is a batch's sequence number in it. The log's
 readers recognize duplicates by (device, epoch, seq). A producer session is unrelated to an MQTT session.
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """The counters of a mapping, for the service's status."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.status.ingest import MappingEntry

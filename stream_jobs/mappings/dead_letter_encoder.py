@@ -4,8 +4,6 @@ Limits: each mapping encodes at most RATE_MAX dead letters per second, and raise
 those beyond that.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

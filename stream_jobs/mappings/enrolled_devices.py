@@ -6,8 +6,6 @@ in a file beside its journals. A message does not carry its sender, so the login
 Limits: devices that are not enrolled are not protected, and topics that a grant lets anybody write are not checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple

@@ -7,8 +7,6 @@ In a cluster, each host's worker also copies the lake's tombstones into the note
 mapping service asks for a fresh copy with an empty file in the run folder, which the worker deletes when it is done.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -3,8 +3,6 @@
 The mapping service keeps these times itself, because the alarm service may be stopped during an outage.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.status.ingest import BRIEF_OUTAGE_S, MappingStatus

@@ -9,8 +9,6 @@ Limits: if the file cannot be read or written, that is reported, and the mapping
 names are given anew at each start.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

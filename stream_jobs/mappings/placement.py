@@ -1,7 +1,5 @@
 """Decide which hosts of a cluster run a mapping. No I/O."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Sequence
 

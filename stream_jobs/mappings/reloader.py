@@ -8,8 +8,6 @@ new reader of a Kafka topic shows only in its thread whether it can start, so a 
 Limits: a save is noticed within two polls. The sections in _RESTART_SECTIONS are read only at the start.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Sequence

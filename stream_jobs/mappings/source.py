@@ -2,8 +2,6 @@
 
 # ruff: noqa: ARG002 - the defaults ignore what the subclasses need
 
-from __future__ import annotations
-
 import enum
 import math
 import select

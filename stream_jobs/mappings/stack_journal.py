@@ -3,8 +3,6 @@
 `up` gives both processes the journals' folder and a random key. A mapping signs in with its name and that key.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, field
 from pathlib import Path

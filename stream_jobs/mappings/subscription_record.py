@@ -8,8 +8,6 @@ Guarantees: a filter is recorded before it is subscribed to, and until the broke
 Limits: the record is a file in the run directory. Without one, filters from earlier runs are not known.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Log what happens to the connections to one MQTT broker, without repeating it for each connection or attempt."""
 
-from __future__ import annotations
-
 import logging
 
 _log = logging.getLogger(__name__)

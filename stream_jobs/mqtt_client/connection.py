@@ -14,8 +14,6 @@ and the connection is dropped if the broker then acknowledges none of them for S
 incoming messages are unacknowledged. Reconnects back off from 0.1 to 5 s.
 """
 
-from __future__ import annotations
-
 import re
 import select
 import ssl

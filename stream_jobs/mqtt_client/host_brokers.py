@@ -3,8 +3,6 @@
 `up` restarts these services when the hosts change. A renewed certificate is loaded at the next connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

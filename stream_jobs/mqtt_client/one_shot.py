@@ -3,8 +3,6 @@
 `timeout_s` applies to the TCP connect and to the TLS handshake.
 """
 
-from __future__ import annotations
-
 import secrets
 import ssl
 

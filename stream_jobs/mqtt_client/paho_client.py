@@ -1,7 +1,5 @@
 """Adapt paho to an external event loop. `packets.py` splits the packets, and sockets are opened in a thread."""
 
-from __future__ import annotations
-
 import secrets
 import ssl
 import threading

@@ -4,8 +4,6 @@ Guarantees: a message that was passed to the handler is acknowledged only when i
 `acknowledge()`; otherwise the broker redelivers it. Retained messages that are skipped are acknowledged automatically.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ MQTT's own keep-alive takes up to two minutes. A shorter one would let the broke
 restoring a partition.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain

@@ -3,8 +3,6 @@
 The session is clean and its client id is random, so a probe takes nothing away from a service that is running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import time

@@ -5,8 +5,6 @@ MQTT 5 whether a message may be published. So for each filter that a mapping may
 publish to a *marker*: the same filter under a prefix that nobody may read.
 """
 
-from __future__ import annotations
-
 MAPPING_USERS = ("service:mapping", "service/mapping", "")
 """The names that a mapping service has in the generated rules. It has none on the local port."""
 ALLOWED_TOPIC = "$edgewater/rules/allowed"

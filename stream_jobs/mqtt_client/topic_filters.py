@@ -8,8 +8,6 @@ Wider filters would need only one connection, but every bridge would then receiv
 brokers that limit filters also limit the messages per second on a connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from edgewater import limits

@@ -1,7 +1,5 @@
 """What the last wills and availability messages of a mapped device have said. No I/O."""
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.status.ingest import DeviceEntry

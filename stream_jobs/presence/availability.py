@@ -1,7 +1,5 @@
 """Decide from a device's entries in the mappings' lists whether it is online. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each device carries its bridge's state, so that the state reaches other processes and hosts with the list of devices.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from edgewater.status.ingest import DeviceEntry

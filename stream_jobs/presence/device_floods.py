@@ -6,8 +6,6 @@ again, and any warning ends FLOOD_AGE_MAX_US after the flood.
 Limits: a message costs at most one lookup. The pattern is chosen from the newest _SAMPLE_NAMES names.
 """
 
-from __future__ import annotations
-
 import itertools
 import shlex
 from collections import OrderedDict

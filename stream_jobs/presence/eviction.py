@@ -7,8 +7,6 @@ Limits: a message costs one lookup. A device that was loaded from a previous pro
 sends again.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 
 from .device_floods import DeviceFloods

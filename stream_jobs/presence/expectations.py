@@ -3,8 +3,6 @@
 The file in the run directory is only a copy of what the lake records. Without it, every device is expected.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The devices' warnings about their function files. A whole fleet may have the same one, which is shown once."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Container
 

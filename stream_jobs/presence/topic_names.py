@@ -1,7 +1,5 @@
 """The spellings under which a mapped device was heard in topics, such as `living room` for `living-room`. No I/O."""
 
-from __future__ import annotations
-
 SPELLING_US = 3_600_000_000
 """A spelling is dropped once only another one has been heard for this long, as after a rename."""
 _SPELLINGS_MAX = 3

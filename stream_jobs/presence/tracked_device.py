@@ -1,7 +1,5 @@
 """The presence of one device: in a tracker's memory, in a status file and in the log."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

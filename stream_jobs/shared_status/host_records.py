@@ -1,7 +1,5 @@
 """What the records of a cluster's host have beyond those of other services."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Estimate the message log's clock, so that machines whose clocks differ can compare their times."""
 
-from __future__ import annotations
-
 from edgewater.system.clock import Clock
 
 _TOLERANCE_S = 1.0

@@ -6,8 +6,6 @@ folder ALL_DEVICES next to it. If the service shares its status, the devices go 
 Limits: writing the complete list uses at most a fiftieth of a core, unless it would then be over _LIST_AGE_MAX_S old.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -8,8 +8,6 @@ Limits: a list of N devices is followed by a pause of N / DEVICES_PER_S seconds,
 is read in a thread, and its history reaches back ROSTER_WINDOW_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import queue
@@ -239,7 +237,7 @@ def _select_predecessor_lists(entries: Iterable[LogRecord], takeover: _Takeover)
                 is_predecessor = False
                 if record.kind == records.STATUS and takeover.find_owned(record):
                     owner_instances.add(record.instance)
-        except (DecodeError, SettingsError):
+        except DecodeError, SettingsError:
             continue  # Readers of the status report damaged records, and a service without shards is no predecessor.
         if is_predecessor and record.kind == records.DEVICES:
             yield record

@@ -3,8 +3,6 @@
 Limits: a record has at most RECORD_BYTES_MAX, and its body at most _BODY_BYTES_MAX when it is decompressed.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The settings of the section `[status]`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.settings.loading import setting

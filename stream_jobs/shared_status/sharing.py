@@ -1,7 +1,5 @@
 """Start sharing a service's status if its settings say so. A service that does not share imports nothing more."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

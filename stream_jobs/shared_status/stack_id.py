@@ -3,8 +3,6 @@
 Their names cannot do that, because every `up` calls its services `bridge`, `worker` and so on.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

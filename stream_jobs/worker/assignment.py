@@ -5,8 +5,6 @@ On an assignment, the partitions are restored from the lake and checked against 
 Guarantees: a new assignment discards all in-memory state, so nothing depends on how the rebalance went.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

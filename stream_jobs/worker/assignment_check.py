@@ -1,7 +1,5 @@
 """Notice that the log was rewound or lacks records, or that another worker has written the partitions."""
 
-from __future__ import annotations
-
 import logging
 
 from edgewater.errors import FencedError, RetryError

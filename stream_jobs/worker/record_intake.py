@@ -4,8 +4,6 @@ During a micro-batch, records are accepted until the buffer is full. Then `offer
 fetching stops. Heartbeats continue, so backpressure does not cost the worker its group membership.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from stream_jobs.service_alerts import DataLoss

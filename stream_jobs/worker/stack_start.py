@@ -3,8 +3,6 @@
 Retention is also paused while old settings stand in for a broken file, whose edit may have lengthened it.
 """
 
-from __future__ import annotations
-
 import os
 
 from edgewater.status.decoding import load_status

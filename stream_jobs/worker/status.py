@@ -1,7 +1,5 @@
 """Build the fields of the worker's status file: offsets, counters, latency, time per phase and memory."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

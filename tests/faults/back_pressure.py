@@ -4,8 +4,6 @@ The worker keeps running and can read the log at first, so it must stop reading 
 Memory is PSS from /proc. The buffer size comes from the worker's status file.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from dataclasses import dataclass, field
@@ -85,7 +83,7 @@ def list_process_tree(pid: int) -> list[int]:
 def _pss_mib(pid: int) -> float:
     try:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text("ascii").splitlines()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
 

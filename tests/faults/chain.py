@@ -1,7 +1,5 @@
 """Run a full pipeline for fault tests: a bridge, a worker, and agents that send known rows."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Iterator, Mapping, Sequence

@@ -14,8 +14,6 @@ A failure reports the seed and the faults in order. A seed repeats the faults bu
 differ. No process stays paused for longer than PAUSE_S_MAX.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random
@@ -354,7 +352,7 @@ def _state(pid: int) -> str:
     """Return the process state as `ps` shows it: T for stopped, Z for exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text("utf-8", "replace").rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return "Z"
 
 

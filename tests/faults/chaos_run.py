@@ -3,8 +3,6 @@
 python -m tests.faults.chaos_run --minutes 30 --seed 7 --services real
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

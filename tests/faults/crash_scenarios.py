@@ -3,8 +3,6 @@
 There are few devices with few rows, so that the lake stays small over the whole run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -4,8 +4,6 @@ It returns KNOWN_ROWS rows per call, ten times a second, and records what it pro
 tests/support/faults/chaos_runs.py).
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 

@@ -3,8 +3,6 @@
 It records what it produced in the same way as `known_rows.py`.
 """
 
-from __future__ import annotations
-
 import random
 
 from edgewater import every

@@ -3,8 +3,6 @@
 Each event has the digests of its values, taken before Edgewater gets them (see tests/support/faults/chaos_pictures.py).
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import random

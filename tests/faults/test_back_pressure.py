@@ -1,7 +1,5 @@
 """Record the peak memory of each process while the lake refuses writes under load."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

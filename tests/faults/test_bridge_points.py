@@ -1,7 +1,5 @@
 """Kill the bridge and `edgewater shards` at rarely reached crash points."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test device failover when one of three brokers is killed under load."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from pathlib import Path

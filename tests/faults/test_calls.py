@@ -1,7 +1,5 @@
 """Test calls to simulated devices behind Mosquitto that are killed, paused, slowed down or disconnected."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -10,8 +10,6 @@ The invariants are in `tests/support/faults/chaos_checker.py`, and `test_checker
 detected. `test_shared_maintenance.py` kills and pauses three workers while they divide compaction.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that the checker used by the fault tests detects each kind of violation, by corrupting its inputs directly."""
 
-from __future__ import annotations
-
 import copy
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Kill a process at each named crash point of the product. There is one test per point, all on one pipeline."""
 
-from __future__ import annotations
-
 import ast
 import os
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ The agent has joined, has a deployment and a backlog, and starts without a contr
 If a start reads a file that the card lacks, the test fails; let `tests/support/faults/used_card.py` create it.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Test a job with every kind of step, alarms and forwarded results under kills and a full disk."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

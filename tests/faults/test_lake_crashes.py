@@ -1,7 +1,5 @@
 """Kill a lake writer with SIGKILL at each crash point while a reader checks snapshots."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

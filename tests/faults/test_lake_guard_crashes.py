@@ -1,7 +1,5 @@
 """Kill maintenance while it writes a table's guard."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Kill lake maintenance at each crash point of compaction, retention and vacuum, and run it twice concurrently."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

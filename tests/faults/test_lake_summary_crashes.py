@@ -1,7 +1,5 @@
 """Kill maintenance while it writes the summary of a data file."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Test that `LinkProxy` injects each network fault on request and otherwise forwards data."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

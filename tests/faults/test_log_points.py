@@ -1,7 +1,5 @@
 """Kill the log at its rarely reached crash points: during topic changes and during recovery at startup."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import closing

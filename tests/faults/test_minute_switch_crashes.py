@@ -1,7 +1,5 @@
 """Kill the switches of `readings_1m` between table and view, and run them beside a writer and maintenance."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import signal

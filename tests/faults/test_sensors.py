@@ -1,7 +1,5 @@
 """Under `up`, each acknowledged message of a sensor is stored once, whatever is restarted, killed, edited or full."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

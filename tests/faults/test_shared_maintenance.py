@@ -1,7 +1,5 @@
 """Kill and pause three workers that divide maintenance, while rows arrive, a reader checks and a user deletes rows."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

@@ -1,7 +1,5 @@
 """Kill a process while it probes an object store for conditional puts, before it creates a lake there."""
 
-from __future__ import annotations
-
 import os
 import signal
 

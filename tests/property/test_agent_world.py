@@ -1,7 +1,5 @@
 """The sender, spool and uplink run against the deduplicator, with seeded faults in the network and at both ends."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

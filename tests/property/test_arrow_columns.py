@@ -1,7 +1,5 @@
 """Property tests for converting wire columns to Arrow, with valid values and with arbitrary bytes."""
 
-from __future__ import annotations
-
 import math
 import struct
 import zlib

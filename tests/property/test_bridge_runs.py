@@ -1,7 +1,5 @@
 """A bridge that reads runs gives the same records, acknowledgements and states as one that reads single messages."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from dataclasses import dataclass, field

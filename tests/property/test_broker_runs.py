@@ -3,8 +3,6 @@
 The reference is the general parser with runs of one, so the parser of runs is compared with it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

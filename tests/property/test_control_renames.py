@@ -1,7 +1,5 @@
 """Whatever the edits, an actuator that is Off stays Off or paused, and an edit that only renames changes no state."""
 
-from __future__ import annotations
-
 import random
 
 from edgewater_server.alarms.controls.target_set import TargetSet

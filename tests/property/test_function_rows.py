@@ -1,7 +1,5 @@
 """Property tests for the rows that edge functions return and for MQTT topic filters."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Property tests for parsing enrollment tokens, certificates and signing requests, including corrupt ones."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 

@@ -4,8 +4,6 @@ The model keeps the readings of each import that has not been undone. The lake m
 readings. A second scenario appends rows that overturn the guesses about a file.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import random

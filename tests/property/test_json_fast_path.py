@@ -1,7 +1,5 @@
 """The fast path for JSON must give exactly what the general decoder gives, whatever its caches hold."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Merged partial aggregates must equal the aggregates of the raw rows, however the rows are batched and ordered."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Property tests for lake maintenance: the cost of compaction, and the survival of rows and pinned snapshots."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

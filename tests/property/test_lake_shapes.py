@@ -1,7 +1,5 @@
 """Several writers append rows with arbitrary schemas. Each append reads back unchanged or is rejected as a whole."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The latest rows that are merged without SQL equal the view `latest`, while a lake changes at random."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """Whatever a function's validation accepts can be encoded, and means the same as the built-in value."""
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Property tests for Kafka record batches and the offset index, including corrupt batches."""
 
-from __future__ import annotations
-
 import contextlib
 
 from hypothesis import given

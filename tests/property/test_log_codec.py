@@ -1,7 +1,5 @@
 """Property tests for the Kafka protocol codec, with requests encoded by a client library."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Random histories of a compacted topic, including kills during compaction."""
 
-from __future__ import annotations
-
 import random
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Property tests for splitting a byte stream into request frames within a memory budget."""
 
-from __future__ import annotations
-
 import struct
 
 from hypothesis import given

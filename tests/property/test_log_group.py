@@ -1,7 +1,5 @@
 """Random sequences of joins, syncs, heartbeats, leaves and timeouts in a consumer group."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Random histories of a partition with crashes. Synced records must survive once and in order."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Arrays and Kafka records that are decoded as columns must give exactly what the general path gives."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Seeded tests of the payload formats: generated values are encoded, decoded by a mapping, and compared."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """Compare the rows of learned mappings with the measurements from which the messages were generated."""
 
-from __future__ import annotations
-
 import json
 import random
 import tomllib

@@ -1,7 +1,5 @@
 """Runs of any length must give what single messages give through the general decoder."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import defaultdict

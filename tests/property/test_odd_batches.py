@@ -4,8 +4,6 @@ Each run uses every name that belongs to somebody else, and more columns than a 
 order, the columns, types and sizes, the micro-batches, and when the worker restarts.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from array import array

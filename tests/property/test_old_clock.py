@@ -1,7 +1,5 @@
 """Simulate a device whose clock is behind, and which can ask its CA for the time. Rows hold their true time."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Iterator

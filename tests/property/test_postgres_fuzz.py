@@ -4,8 +4,6 @@ Whatever arrives, the server must answer with well-formed messages or disconnect
 never admit a client without the password, and free every thread and query slot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -1,7 +1,5 @@
 """A model test: totals, lists and metrics equal a dictionary of devices, across restarts and moves between bridges."""
 
-from __future__ import annotations
-
 import random
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Property tests for converting sensor values and timestamps. No information may be lost silently."""
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 from fractions import Fraction

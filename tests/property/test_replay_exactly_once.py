@@ -1,7 +1,5 @@
 """A replay must spool each row once and in order, even if the file grows or the replay is killed."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Every accepted sequence number must be exactly one of: readable, trimmed after an acknowledgement, or in a skip record.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import sqlite3

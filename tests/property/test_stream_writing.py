@@ -1,7 +1,5 @@
 """Property tests for writing undeclared streams with arbitrary columns to the lake."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import tempfile

@@ -1,7 +1,5 @@
 """Generated queries give the same answer whether or not their tables are restricted to the times of their filters."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each row's value is the true time of its measurement, so the row itself shows whether its `ts` is correct.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Property tests for the wire format: any columns survive a round trip, and any bytes are decoded or rejected."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """List and parse the project's files for the repository checks. Git provides the list if it is available."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import gc

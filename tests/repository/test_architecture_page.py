@@ -1,7 +1,5 @@
 """Check that the files, classes and functions to which the architecture page sends a reader exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Check deploy/compose without running it. tests/e2e/containers/test_compose.py runs it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The notices cover the packages' third-party files, and the README works as the package's page."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

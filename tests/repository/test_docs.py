@@ -1,7 +1,5 @@
 """Checks of the documentation: links resolve, commands parse, and the README's function runs."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

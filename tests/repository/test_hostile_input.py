@@ -3,8 +3,6 @@
 Ruff's S rules cover most of this. These checks cover the rest, and cannot be silenced with `noqa`.
 """
 
-from __future__ import annotations
-
 import ast
 import pickle
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Import rules beyond the layers in pyproject.toml, for cycles, shared code, device code and third-party libraries."""
 
-from __future__ import annotations
-
 import graphlib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Check that .gitattributes protects every file from Git's conversion of line endings."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """Check the module names in strings of the source, which no type checker follows when a module moves."""
 
-from __future__ import annotations
-
 import ast
 import pkgutil
 import re
@@ -64,7 +62,7 @@ def find_unresolved_names(tree: ast.AST, package: str) -> list[str]:
     for name in sorted(names - NOT_MODULES):
         try:
             pkgutil.resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             unresolved.append(name)
     return unresolved
 

@@ -4,8 +4,6 @@ Ruff's SLF001 finds private names of other objects. It allows those of `self` an
 tests here compare each subclass with its library's source.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib

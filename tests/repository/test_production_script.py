@@ -1,7 +1,5 @@
 """Check the script that docs/operate.md installs as `edgewater`. tests/e2e/containers runs it with a real `sudo`."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

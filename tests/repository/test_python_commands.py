@@ -1,7 +1,5 @@
 """Check that we start `python -m` and `python -c` only with -P or -I. Otherwise they import from the current folder."""
 
-from __future__ import annotations
-
 import ast
 import re
 

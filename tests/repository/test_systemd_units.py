@@ -1,7 +1,5 @@
 """Check the units of deploy/systemd without running them. tests/e2e/containers runs them."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

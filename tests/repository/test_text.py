@@ -1,7 +1,5 @@
 """Checks of the repository's conventions: module docstrings, `__all__`, folder names, local paths and dependencies."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

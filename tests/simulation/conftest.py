@@ -1,7 +1,5 @@
 """Sum the statistics that simulation tests report, across all pytest processes."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

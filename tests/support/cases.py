@@ -1,7 +1,5 @@
 """Choose which cases of a parametrized test run in CI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find the compilers of the tests' own C and Java programs, and build the C libraries."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

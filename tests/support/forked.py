@@ -10,8 +10,6 @@ The process and its Python children get the same command line, environment, dire
 pytest worker has one fork server, which relays exit statuses and stops with the tests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

@@ -11,8 +11,6 @@ they cannot open a folder, or sync a file that is open only for reading. Other l
 This finds the use of what a platform lacks. It does not show how libraries, paths or open files behave there.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import errno

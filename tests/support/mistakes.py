@@ -5,8 +5,6 @@
 A command that runs longer than 60 s is killed and fails the test.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

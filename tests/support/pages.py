@@ -20,8 +20,6 @@ Everything that a page starts is stopped by process group. A command times out a
 commands and server starts time out after DEADLINE_S.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

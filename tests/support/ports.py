@@ -1,7 +1,5 @@
 """Find free ports for servers that cannot choose one, and keep concurrent tests off the default ports."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import errno

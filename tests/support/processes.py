@@ -11,8 +11,6 @@ The process is stopped by ID when the `with` block ends, even after a failure. I
 characters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -5,8 +5,6 @@ and it exits as the interpreter would. It starts its own Python children in the 
 real `exec`, because a lock held by another thread would stay locked in the child. So does a child with LD_PRELOAD.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import fcntl
@@ -130,7 +128,7 @@ def _status(run: Callable[[], None]) -> int:
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             status = status or 120
     return status
 

@@ -7,8 +7,6 @@
 Lookups are cached for the life of the process.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

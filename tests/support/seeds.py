@@ -3,8 +3,6 @@
 The seed is `DEFAULT_SEED` unless `EDGEWATER_SEED` names another one. `make explore` draws new ones.
 """
 
-from __future__ import annotations
-
 import os
 
 from hypothesis.internal.conjecture import providers

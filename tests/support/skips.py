@@ -3,8 +3,6 @@
 Reports are judged in the controlling process, which receives those of all xdist workers.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.required import is_skip_allowed

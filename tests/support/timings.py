@@ -4,8 +4,6 @@ The file gets a line for each test, with tabs between its id, its outcome, its w
 times include the test's fixtures, and the CPU time includes the processes that the test started.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -4,8 +4,6 @@ Files that pytest and the processes of its fork server open are seen directly. A
 file or folder on its command line, as `pip wheel .` does.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

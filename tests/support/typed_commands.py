@@ -6,8 +6,6 @@ The executable passes its open files, arguments, environment, directory and sign
 the command's status. If the executable dies, the command is killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

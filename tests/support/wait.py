@@ -1,7 +1,5 @@
 """Wait for a condition. At the deadline, raise AssertionError with what was expected and what was last seen."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -3,8 +3,6 @@
 Run it with `make reference`. `tests/repository/test_docs.py` fails when the pages are out of date.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Generate the scripts that `edgewater completion` prints, from the commands' parsers."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generate the page about the keys of mappings, alarms, receivers, controls, calls and results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from edgewater_server.alarms.definition import keys

@@ -1,7 +1,5 @@
 """Format tables in Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -1,7 +1,5 @@
 """Generate the reference of the Python API from the signatures and docstrings of what `edgewater` exports."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

@@ -3,8 +3,6 @@
 `make rehearse-release` runs this without options. The release workflow passes all three, and publishes the output.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import subprocess

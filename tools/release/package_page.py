@@ -1,7 +1,5 @@
 """Prepare the package's page on an index, where the README's relative links would lead nowhere."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

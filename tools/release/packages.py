@@ -1,7 +1,5 @@
 """Build the packages from a copy of the checkout, and install and run them as a user would."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

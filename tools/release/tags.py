@@ -1,7 +1,5 @@
 """Check a release's tag. An index never accepts a version twice, so a mistake cannot be corrected afterwards."""
 
-from __future__ import annotations
-
 import re
 
 from .errors import ReleaseError

@@ -1,7 +1,5 @@
 """The command line for the dependency audit and the bill of materials."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import json

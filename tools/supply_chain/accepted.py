@@ -3,8 +3,6 @@
 Each needs a reason. An exception for a vulnerability also needs an expiry date at most YEAR_DAYS ahead.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import tomllib
 from dataclasses import dataclass

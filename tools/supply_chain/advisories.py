@@ -5,8 +5,6 @@ reads its JSON and distinguishes three outcomes: clean, vulnerable and lookup fa
 stops if that lookup fails. The timeout is ASK_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys
@@ -35,7 +33,7 @@ def _ask(requirements: Path, ignored: Sequence[str]) -> tuple[list[dict[str, Any
         return [], f"no answer within {ASK_TIMEOUT_S:.0f} s"
     try:
         return json.loads(done.stdout)["dependencies"], ""
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return [], (done.stderr.strip().splitlines() or [f"pip-audit ended with {done.returncode}"])[-1]
 
 

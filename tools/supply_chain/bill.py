@@ -5,8 +5,6 @@ their metadata. The output is reproducible and covers only the current platform 
 BILL_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 a requirement is missing, obsolete or out of range. The lock file is not modified. The timeout is RESOLVE_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

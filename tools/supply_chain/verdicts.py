@@ -1,7 +1,5 @@
 """The result of one audit check."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

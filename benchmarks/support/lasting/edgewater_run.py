@@ -1,7 +1,5 @@
 """Run the embedded log, workers and the alarm service under a load, while a reader queries the lake."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

@@ -1,7 +1,5 @@
 """Describe a lasting load, and pace its messages."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Hold what a run has measured, and judge whether it has held its rate."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Every message has the same length as a protocol buffer, so a request is a repeated template with the values filled in.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import pyarrow as pa
 

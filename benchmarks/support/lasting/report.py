@@ -1,7 +1,5 @@
 """Print the outcomes of runs as Markdown tables."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import statistics

@@ -1,7 +1,5 @@
 """Append a fleet's messages to the log, in batches of many devices as a mapping makes them."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from array import array

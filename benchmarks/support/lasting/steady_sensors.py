@@ -3,8 +3,6 @@
 A worker hurries the first value of a new device, so a sensor has sent normal values for two seconds before it crosses.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """Run VictoriaMetrics under a load, without queries and alarms, and check what it has stored."""
 
-from __future__ import annotations
-
 import dataclasses
 import http.client
 import json

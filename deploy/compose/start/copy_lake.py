@@ -5,8 +5,6 @@
 MinIO's data is only read. An interrupted copy can be repeated.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Remember the calls that have failed for good, and the end calls that were lost with their receiver."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from edgewater.status.notices import Notice

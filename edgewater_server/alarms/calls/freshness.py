@@ -1,7 +1,5 @@
 """Look for newer values before a call. A backlog shows what was true earlier, and its next rows may end the alarm."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from edgewater_server.alarms.definition.config import AlarmConfig

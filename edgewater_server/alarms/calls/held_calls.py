@@ -5,8 +5,6 @@ A held call is stored as finished.
 Limits: HELD_MAX different calls for each target. Beyond that, the oldest is given up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .table import CallRecord, CallTarget

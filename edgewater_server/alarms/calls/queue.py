@@ -9,8 +9,6 @@ The start call of an event is not superseded. A finished call is repeated only i
 Limits: ATTEMPTS_MAX attempts run at once.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

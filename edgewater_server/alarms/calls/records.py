@@ -1,7 +1,5 @@
 """Build the records of calls, and look up what the current settings say about them."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from typing import Any

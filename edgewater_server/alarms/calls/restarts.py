@@ -8,8 +8,6 @@ The same checks tell when a device is back, for a start call that has not run or
 Limits: a target is checked every CHECK_INTERVAL_S while it has an open alarm, and CHECKS_MAX checks run at once.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field

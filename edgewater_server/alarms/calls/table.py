@@ -1,7 +1,5 @@
 """The table `edgewater_calls`, which has one row for each call that an alarm has asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 

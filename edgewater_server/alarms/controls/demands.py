@@ -7,8 +7,6 @@ Limits: the age of a reading is queried only while it has an alarm with `set` or
 value is too old and new rows have arrived.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection

@@ -4,8 +4,6 @@ That host cannot know which `set` the first would choose, so all of them lapse. 
 differing rule ends, so a stored `force` stays.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 

@@ -3,8 +3,6 @@
 Nothing here reads a clock or does I/O.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Judge people's requests, and apply those that are accepted. The console has checked the rights."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 

@@ -6,8 +6,6 @@ It also has what last wills and availability messages have said.
 Limits: the last availability is kept of each device that was asked for, for the times when no list can be read.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple

@@ -6,8 +6,6 @@ since a device is connected to only one. The others still get it until its deadl
 Limits: _CALLS_MAX calls and _RUN_CHECKS_MAX run checks are in progress, and the rest wait. Each broker has one thread.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -3,8 +3,6 @@
 The text of a problem names no user and no rule, because it may go to the customer who owns the device.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 

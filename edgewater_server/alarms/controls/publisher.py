@@ -6,8 +6,6 @@ delivered a command by its deadline is reset, so that the kernel does not delive
 Limits: there is one thread and one connection, and only while commands wait. Each target has one waiting command.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct

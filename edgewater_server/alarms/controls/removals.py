@@ -6,8 +6,6 @@ service's state. That covers an edit while the service was stopped. A control ho
 Limits: off gets one attempt, and none if the service stops first.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Collection, Mapping

@@ -4,8 +4,6 @@ A control's state belongs to its actuator, which the digests `address` and `mess
 where they do not decide.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Write a person's request for the alarm service, and wait for its verdict. The caller checks the person's rights."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import datetime, timedelta
@@ -37,7 +35,7 @@ def check_value(view: ControlView, value: object) -> str:
     low, high = view.range
     try:
         number = float(value) if isinstance(value, str | int | float) and not isinstance(value, bool) else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         number = None
     if number is None or not low <= number <= high:
         raise RejectError(

@@ -15,8 +15,6 @@ difference is the button. The time of a crash or a new run is unknown, so every 
 Nothing here reads a clock or does I/O. All times are steady times.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ Limits: ATTEMPTS_MAX attempts and as many checks run at once. A function is chec
 run or its absence is noticed only then.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Tell a device whose clock is behind from one whose readings arrive late. No I/O."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 LAG_MIN_US = 1_000_000

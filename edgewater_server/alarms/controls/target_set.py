@@ -6,8 +6,6 @@ held back, the record is kept under a name that no control can have.
 Limits: a pattern has at most TARGETS_MAX targets. They are the devices that were found first.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 from collections import Counter, defaultdict

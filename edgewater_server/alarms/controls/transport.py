@@ -1,7 +1,5 @@
 """The interface through which the loop of the controls reaches devices. network_transport.py implements it."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from enum import StrEnum
 from typing import NamedTuple, Protocol

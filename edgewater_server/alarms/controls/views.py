@@ -1,7 +1,5 @@
 """What the console and `edgewater controls` show of each target, and the sentences that describe it."""
 
-from __future__ import annotations
-
 from datetime import datetime, tzinfo
 from typing import NamedTuple
 

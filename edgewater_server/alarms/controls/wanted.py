@@ -1,7 +1,5 @@
 """The one rule that gives a target its wanted value. This module is pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The time counts from the service's start at the earliest. After `expires`, the s
 of a control with `repeat`, except for `force` and off, so that the device's own timer runs out.
 """
 
-from __future__ import annotations
-
 from edgewater_server.alarms.silence.ingest_status import IngestStatus
 
 

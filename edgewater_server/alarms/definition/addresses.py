@@ -1,7 +1,5 @@
 """Parse the addresses of web and mail servers. No error message shows an address, because it may contain a secret."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ These alarms can name any device, address or job. So a receiver with `built_in =
 of them. Lamps and calls do not get the built-in alarms either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from edgewater.settings.unmatched_names import WARNINGS_MAX

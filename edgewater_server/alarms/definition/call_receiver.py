@@ -1,7 +1,5 @@
 """The settings of a receiver that calls a function on a device."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence
@@ -102,7 +100,7 @@ def _parse_arguments(table: TomlTable, key: str) -> dict[str, Any]:
     arguments = table.table(key).values
     try:
         text = json.dumps(arguments, allow_nan=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         table.fail(f"{key} is sent as JSON, which has no dates, times, nan or inf; write such a value as a text", key)
 
     for field in FIELD.findall(text):

@@ -1,7 +1,5 @@
 """Parse and validate the condition of an alarm rule. keys.py lists the keys."""
 
-from __future__ import annotations
-
 import math
 import re
 from enum import Enum

@@ -5,8 +5,6 @@ Guarantees: a file with any error is rejected completely.
 Limits: ALARMS_MAX alarm rules, RECEIVERS_MAX receivers and CONTROLS_MAX controls.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Collection, Sequence
 from datetime import UTC, tzinfo

@@ -1,7 +1,5 @@
 """The types that an alarms file is parsed into, and helpers for its secrets and text templates."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace

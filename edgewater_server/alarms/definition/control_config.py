@@ -1,7 +1,5 @@
 """Parse and validate `[controls.NAME]`, and the `set` and `force` of alarm rules. keys.py lists the keys."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys
@@ -148,7 +146,7 @@ def _parse_payload(table: TomlTable, key: str) -> Any:
         table.fail(f"{key} holds the arguments of the function; write a table such as {key} = {{ {example} }}", key)
     try:
         text = json.dumps(payload, allow_nan=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         table.fail(f"{key} is sent as JSON, which has no dates, times, nan or inf; write such a value as a text", key)
 
     values = _count_value_fields(payload)

@@ -1,7 +1,5 @@
 """Find the likely mistakes in valid controls, and in the rules that use them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 

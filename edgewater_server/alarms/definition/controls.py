@@ -1,7 +1,5 @@
 """The declaration of a control: a switch or a bounded number. control_config.py parses it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Compare a value with the states of a rule. An id such as `007` is stored both as a number and as a text."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Self
 

@@ -3,8 +3,6 @@
 The parsers accept exactly these keys, and `make reference` prints them with their meanings in docs/reference/keys.md.
 """
 
-from __future__ import annotations
-
 from lake.devices.selector import SELECTOR_KEYS
 
 RULE_KEYS = {

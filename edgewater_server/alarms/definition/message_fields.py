@@ -1,7 +1,5 @@
 """The fields of an alarm's message, and how fields are filled into an MQTT topic or a JSON template."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 keys.py lists their keys. A value behind `env:` or `file:` is read and checked when a message is sent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Hosts of different releases compare these digests. So they cover the tables as written, and must never change.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Follow the settings file of the alarm service, keeping its last valid rules."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Parse weekly schedules such as `22:00-06:00`, `Sat-Sun` and `Mon-Fri 18:00-07:00`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import datetime, timedelta, tzinfo

@@ -6,8 +6,6 @@ reading that was sent back would become a new entity, and that a new reading, wi
 Limits: only the mappings in the same settings file are known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

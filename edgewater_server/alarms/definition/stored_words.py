@@ -8,8 +8,6 @@ Limits: only the settings file is read. A mapping counts unless its keys show th
 or devices.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

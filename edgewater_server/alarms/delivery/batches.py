@@ -7,8 +7,6 @@ Limits: an attempt has at most BATCH_MESSAGES_MAX messages. Where keys take turn
 ones and as many retried ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Warn of flapping alarms whose messages are delayed, and say how to change their rules."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 

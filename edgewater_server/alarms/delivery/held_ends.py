@@ -10,8 +10,6 @@ Limits: the end is not held for a device that can get no alarm, nor for longer t
 Its text then names the device as still silent.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, tzinfo

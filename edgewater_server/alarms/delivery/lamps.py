@@ -1,7 +1,5 @@
 """Tell which MQTT receivers with `text` and `over`, such as lamps, the open alarms keep switched on."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from edgewater_server.alarms.definition.config_types import Receiver

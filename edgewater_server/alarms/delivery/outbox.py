@@ -8,8 +8,6 @@ Guarantees: a notification is written to the table `edgewater_messages` in the s
 is sent. It is marked as sent afterwards. After a crash in between, it is sent again with the same id.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import defaultdict

@@ -4,8 +4,6 @@ A message that has not arrived is retried soon. One that may have arrived is rep
 each repeat may reach somebody who has it already.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.system.backoff import Backoff

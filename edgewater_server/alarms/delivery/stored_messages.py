@@ -1,7 +1,5 @@
 """Read the rows of the table `edgewater_messages` that the outbox needs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

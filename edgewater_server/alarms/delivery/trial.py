@@ -1,7 +1,5 @@
 """Send a test notification to each address of a receiver (`edgewater alarms try`)."""
 
-from __future__ import annotations
-
 import secrets
 from datetime import UTC, datetime
 

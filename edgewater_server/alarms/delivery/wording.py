@@ -1,7 +1,5 @@
 """Build the version of an alarm that a receiver may see, and the fields of its messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

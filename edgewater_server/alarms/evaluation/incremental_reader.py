@@ -8,8 +8,6 @@ A device that sleeps starts a session at each wake, so the caller must call `for
 sessions as are needed then remain, plus SPARE_SESSIONS.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

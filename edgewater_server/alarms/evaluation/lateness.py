@@ -1,7 +1,5 @@
 """Say how late a row may be by design: a metered device sends at intervals, and a final table waits for its window."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from edgewater.errors import RejectError

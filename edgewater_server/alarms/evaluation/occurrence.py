@@ -1,7 +1,5 @@
 """An alarm as an evaluator reports it, and the text of its notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """Turn the periods in which a replayed condition held into alarms, with the rule's `hours`, `for` and `ends_after`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -12,8 +12,6 @@ Limits: STEPS_MAX steps are remembered. While the service is stopped, a step for
 back is noticed only as far as the clock is then before the time that was last stored.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A stream is any table with the columns `device` and `ts` that is only appended t
 An empty name for the stream means the readings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from edgewater.errors import quote_value

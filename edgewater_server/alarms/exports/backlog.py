@@ -3,8 +3,6 @@
 Limits: a row waits from the first count that includes it, so a restart begins the wait again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

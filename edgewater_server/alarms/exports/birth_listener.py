@@ -4,8 +4,6 @@ Home Assistant publishes a birth message whenever it has connected. After a rest
 this listener is back, so a new connection counts as a birth too.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

@@ -4,8 +4,6 @@ Limits: the watch compares times, so it cannot tell whether there were such rows
 and expires while the export has read all that had arrived by that row's time.
 """
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

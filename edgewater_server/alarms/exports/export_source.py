@@ -5,8 +5,6 @@ reading. One without aggregates is *hurried*: it is read like users' queries rea
 next refresh. They have the same ids once they are stored.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 

@@ -9,8 +9,6 @@ unavailable are skipped.
 Limits: one message per reading every PUBLISH_INTERVAL_S.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Container, Iterator, Mapping
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ Limits: records are deleted once a day, in a thread of their own, because that r
 export stay, and so do those that name no table.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Collection

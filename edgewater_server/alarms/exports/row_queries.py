@@ -7,8 +7,6 @@ neither on the file that a row is in nor on the order of reading, and a row that
 
 # ruff: noqa: S608 - names are quoted, and the export's condition is trusted
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from edgewater_server.alarms.definition.config_types import ResultExport

@@ -5,8 +5,6 @@ A record has the `id` of a row, its `table_name` and its time in `row_time_us`. 
 `Mark`. Releases before 0.10 did not record the table, and those before 0.7 did not record the time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from enum import StrEnum
 

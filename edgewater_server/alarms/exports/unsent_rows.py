@@ -10,8 +10,6 @@ without a write to the table. A table without a time column is read whole after 
 up to `_SCANS_AHEAD` scans, which stay in memory.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -7,8 +7,6 @@ Limits: Python code runs once for each value of a watched series, and for each o
 A read of more than VALUES_MAX values is refused, which is a problem of the rules on that table.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

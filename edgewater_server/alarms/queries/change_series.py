@@ -14,8 +14,6 @@ Limits: a series keeps about 50 bytes for each value of its longest `within` and
 takes constant time, unless it is part of a rise.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from bisect import bisect_left, bisect_right

@@ -10,8 +10,6 @@ The SQL of `sql` and `table` rules runs in the project's time zone. A change of 
 Limits: a query may run for TIMEOUT_S, and its rule then pauses nine times as long, but at most a minute.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
@@ -70,7 +68,7 @@ def _run_rule_query(
         try:
             value = _to_number(row.pop("value", None))
             bound = _to_number(row.pop("bound", None))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise RejectError("the query's columns value and bound must be numbers; rename them") from None
         if alarm.watches(device, device_details(device)):
             more = {name: "" if cell is None else str(cell) for name, cell in row.items()}

@@ -7,8 +7,6 @@ thread for the quick ones.
 Limits: _RUNNING_MAX queries run at once. Until they have run once, two slow queries can delay those of other rules.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

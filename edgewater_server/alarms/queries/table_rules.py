@@ -9,8 +9,6 @@ if the table has no `received_at`, once it is at most `ends_after` away.
 If a value makes the query fail, the devices are halved until the failing ones are alone. The others are checked.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -23,8 +23,6 @@ Limits: network operations time out after TIMEOUT_S, but web and mail servers ge
 function must enforce its own timeout.
 """
 
-from __future__ import annotations
-
 import importlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ The log's texts can contain the URL, which is a secret. So only status codes and
 reaches a handler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

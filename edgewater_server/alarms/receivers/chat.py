@@ -1,7 +1,5 @@
 """Send messages to a chat service, through apprise. A text that is too long for the service is shortened."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import string

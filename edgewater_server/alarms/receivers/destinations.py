@@ -8,8 +8,6 @@ Guarantees: a destination is in the file before the lake refers to it. Without t
 destinations of their receiver.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Collection, Mapping

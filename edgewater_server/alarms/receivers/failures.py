@@ -1,7 +1,5 @@
 """The errors of a delivery, and how they are described to users."""
 
-from __future__ import annotations
-
 import ssl
 
 from edgewater.errors import EdgewaterError, StopError

@@ -4,8 +4,6 @@ Guarantees: in a regular file, a message counts as sent only when it is on the d
 even if a power loss or a full disk has cut the previous line short.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, Sequence

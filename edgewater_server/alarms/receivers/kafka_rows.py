@@ -1,7 +1,5 @@
 """Write a batch of exported rows to Kafka, through an idempotent producer that stays open for the next batch."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import datetime
 from typing import Any

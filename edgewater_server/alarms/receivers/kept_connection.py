@@ -1,7 +1,5 @@
 """Keep a connection open between the attempts for one destination, which run in different threads."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Send messages by mail. Each recipient gets a mail of its own, so that the server accepts or refuses it as a whole."""
 
-from __future__ import annotations
-
 import email.policy
 import smtplib
 import threading

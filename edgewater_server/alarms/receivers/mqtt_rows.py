@@ -3,8 +3,6 @@
 paho only connects. It makes several system calls and objects for each packet, which would cost four times as much.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A message for a receiver, and the outcome of an attempt to deliver it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Build the payload and the topic of a message."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Find the project's log for a Kafka receiver that names no server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.errors import StopError

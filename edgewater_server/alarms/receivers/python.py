@@ -1,7 +1,5 @@
 """Pass messages to a user's Python function."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 

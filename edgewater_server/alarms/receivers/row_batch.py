@@ -6,8 +6,6 @@ pending too, even if they have arrived, so the last row that a reader gets is th
 Limits: an attempt starts to send no further rows after ATTEMPT_S, because alarms for the same address wait for it.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """Talk to a mail server: connect, log in, wait for a mail's confirmation, and quote the server's answers safely."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import re

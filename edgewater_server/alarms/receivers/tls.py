@@ -1,7 +1,5 @@
 """Build the TLS context with which a receiver connects."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

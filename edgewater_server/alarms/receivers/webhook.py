@@ -3,8 +3,6 @@
 The proxy is taken from the usual environment variables: `https_proxy`, `http_proxy` and `no_proxy`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -169,5 +167,5 @@ def _parse_date(text: str) -> float:
     try:
         parts = parsedate_tz(text)
         return float(mktime_tz(parts)) if parts else 0.0
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0  # A date that does not exist is ignored like any other invalid value.

@@ -8,8 +8,6 @@ Limits: the values of the requested period are read once for all thresholds, onc
 for each other rule.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from datetime import datetime

@@ -5,8 +5,6 @@ The devices are asked whether they have the function. It is not called, because 
 Limits: DEVICES_MAX devices are asked.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Collection, Sequence

@@ -7,8 +7,6 @@ Limits: see `lake.names.senders`. Besides the streams that rules name, STREAMS_M
 A device counts by any row that it has, even an old or imported one.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence

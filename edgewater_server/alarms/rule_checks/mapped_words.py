@@ -3,8 +3,6 @@
 The reverse is a rule with a number, on a reading that a mapping's `texts` stores as text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from edgewater.errors import quote_value

@@ -1,7 +1,5 @@
 """List the tables and readings that alarm rules and results name (see `lake.names`)."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from edgewater.errors import RejectError, quote_value

@@ -4,8 +4,6 @@ Limits: coverage is measured when the rules or the registry change, and otherwis
 fleet the pause is _PAUSE_FACTOR times the CPU time of a measurement, but at most _PAUSE_MAX_S.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Evaluate the built-in rules about Edgewater itself: outages, receivers, calls, controls and deployments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 

@@ -4,8 +4,6 @@ Limits: nothing is stored but the alarm itself. So a restart of the service star
 alarm to be about the problems that its control has then.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field

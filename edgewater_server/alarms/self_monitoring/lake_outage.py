@@ -12,8 +12,6 @@ Limits: a standby that tries the lake too may announce the outage as well. If th
 process repeats the start, or does not send the end.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Guarantees: of several alarm services in one folder, only one holds the record a
 Limits: a read-only disk takes no record, and neither may a full one that copies on write, such as Btrfs or ZFS.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

@@ -11,8 +11,6 @@ are left to the built-in alarms, so that a message cannot keep its own cause ali
 gets only the problems of the rule's devices.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

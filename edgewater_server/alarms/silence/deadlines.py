@@ -5,8 +5,6 @@ A pause alone would blame a daily sensor whose one message fell into the outage.
 outage that may have swallowed the device's next message. That delays an alarm by at most one more timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

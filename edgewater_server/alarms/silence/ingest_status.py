@@ -1,7 +1,5 @@
 """Read the parts of the stack's status that show whether data arrives."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from datetime import datetime, timedelta

@@ -9,8 +9,6 @@ Limits: changes are stored with the alarm service's next transaction. A last-see
 advanced by _STORED_PRECISION_S, or when an outage begins or ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

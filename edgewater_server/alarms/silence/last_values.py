@@ -11,8 +11,6 @@ Limits: a read is one query for each stream, over the files that are new, howeve
 is watched for the first time is looked up in the last _HISTORY_PERIOD, or in about _HISTORY_ROWS_MAX rows.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping

@@ -7,8 +7,6 @@ The history is stored with the alarm service's next transaction. After a crash, 
 status, so it can seem longer than it was.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple

@@ -17,8 +17,6 @@ Rules with a `reading` are left to `silent_readings.py`, which gets the `Sightin
 The input comes from status files. A service that does not report its status counts as disconnected.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping

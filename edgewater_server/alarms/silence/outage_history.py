@@ -4,8 +4,6 @@ Limits: each has its last OUTAGES_MAX outages. Everything before the oldest one 
 an alarm but never raises one. A mapping or a sender is forgotten together with its devices.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

@@ -5,8 +5,6 @@ buses. Its members are not stored: they are the children that were last seen at 
 when fewer than CHILDREN_MIN are left, and those then get alarms of their own.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

@@ -17,8 +17,6 @@ gateway or bus ends. An agent's clean shutdown counts as an outage (`deadlines.p
 Limits: a rule visits only the devices whose last value is older than its timeout.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import math

@@ -4,8 +4,6 @@ The first host's digests come from the lake, because the copy that the worker fe
 computed from the very rules that the service has loaded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 

@@ -16,8 +16,6 @@ which it would fence again. It stands by until the group answers, or for _REFUSE
 A further host of a cluster is the owner only if the group has chosen it, because the first host may be one too.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

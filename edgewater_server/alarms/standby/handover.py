@@ -6,8 +6,6 @@ one's deliveries would be unrecorded, and repeated.
 Limits: the wait is at most WAIT_MAX_S, because the old owner may hang or have lost the lake.
 """
 
-from __future__ import annotations
-
 import logging
 
 from edgewater.errors import RetryError

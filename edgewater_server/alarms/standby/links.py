@@ -6,8 +6,6 @@ Limits: only its end tells a slow pass from a hung one. So each slow pass that e
 been none for _SLOW_MEMORY_S. Otherwise two slow services would keep taking the work from each other.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -7,8 +7,6 @@ Guarantees: a service that cannot find out is an owner, because duplicates are b
 owners, the lake fences one of them.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 from pathlib import Path

@@ -7,8 +7,6 @@ Limits: the wait is at most WAIT_MAX_S. No wall clock takes part, so a restart b
 the owner, or a term of RECOVERED_S, clears the earlier failures.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

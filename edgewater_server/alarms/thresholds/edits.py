@@ -3,8 +3,6 @@
 The rules and registry values of the last evaluation are stored, so an edit while the service is stopped is found too.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Warn of events that raise no alarm: those over the rate limit, and those that a closed alarm hides."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from datetime import datetime

@@ -3,8 +3,6 @@
 A rule catches up as if the values of that time had come late: its series are evaluated again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Delete the stored positions of forgotten sessions. Tombstones would keep a row for each, which every start loads."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ Limits: a job's table without `epoch` and `seq` has no positions. Its rows of th
 move to another file and after a restart, which repeats an evaluation but does not change its result.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator
 from datetime import datetime, timedelta

@@ -13,8 +13,6 @@ The state only ever reflects values. The time since the last value is applied to
 from that time may still arrive. All times are ordered times (see `../evaluation/timeline.py`).
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Iterator

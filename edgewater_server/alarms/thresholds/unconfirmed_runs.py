@@ -4,8 +4,6 @@ A sensor that sends only on change never sends that reading, so the rule would s
 A rule with `holds = false` waits on purpose, and gets no warning.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable

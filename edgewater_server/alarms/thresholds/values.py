@@ -1,7 +1,5 @@
 """Read the values of series from the lake, in the order in which threshold rules evaluate them."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ Limits: a worker gets the thresholds of its own host's settings. Until a host ha
 worker stores reach the edited rule with the usual delay.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ A mute is stored in the row of the alarm on which a user set it, but it belongs 
 reading. It therefore also covers later alarms, and the latest end among the rows of a key wins.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from datetime import datetime

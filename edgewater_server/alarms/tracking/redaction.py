@@ -1,7 +1,5 @@
 """Remove from an alarm what may be about other customers, for limited viewers and for receivers with a selector."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

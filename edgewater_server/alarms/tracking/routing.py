@@ -5,8 +5,6 @@ whose devices are all its own. The silence of a shared site, gateway or bus repl
 it, so their receivers get a summary that names only their own. `../delivery/held_ends.py` decides when it ends.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property

@@ -4,8 +4,6 @@ Writers append partial rows, which are merged on read. The service and users set
 alarm never conflicts with ending it.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence

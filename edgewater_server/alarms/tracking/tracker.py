@@ -12,8 +12,6 @@ Guarantees: the caller stores `take_changes()` in the same transaction as the no
 Limits: memory holds the open alarms and those of the last HISTORY_PERIOD.
 """
 
-from __future__ import annotations
-
 import copy
 from bisect import bisect_left
 from collections import OrderedDict, defaultdict

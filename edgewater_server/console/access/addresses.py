@@ -1,7 +1,5 @@
 """Tell users at which addresses they can reach the console."""
 
-from __future__ import annotations
-
 import shlex
 import socket
 from pathlib import Path

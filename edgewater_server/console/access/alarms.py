@@ -4,8 +4,6 @@ They see the alarms of their devices, and that of a silent site if all its devic
 alarms, receivers, notes, or the names of other users.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cache

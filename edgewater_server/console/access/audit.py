@@ -7,8 +7,6 @@ Limits: within WINDOW_S, a program's sign-in is logged once, and a refusal the 1
 beyond REFUSALS_MAX different ones are counted together. A change is logged when it ends, so a kill can lose its line.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import time
@@ -133,7 +131,7 @@ def _decode_object(body: bytearray) -> dict[str, Any]:
     """Return the JSON object in `body`, or {} if it has none."""
     try:
         document = json.loads(body.decode("utf-8", "replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return document if isinstance(document, dict) else {}
 

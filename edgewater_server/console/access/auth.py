@@ -17,8 +17,6 @@ Limits: passwords are verified one at a time, outside the event loop. A wrong pa
 FAILURE_DELAY_S. At most WAITING_MAX sign-ins may wait, and each address may fail FAILURES_MAX times a minute.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import binascii
@@ -203,7 +201,7 @@ class Authenticator:
             return None
         try:
             name, _, password = base64.b64decode(encoded, validate=True).decode().partition(":")
-        except (binascii.Error, UnicodeDecodeError):
+        except binascii.Error, UnicodeDecodeError:
             return None
         await self._start_session("program", self.proxy.find_client(scope), name, password, token)
         return self._find_user(token)

@@ -5,8 +5,6 @@ A viewer sees the whole history of a device, so the checks come before a change 
 Limits: transactions on the registry's tables are not checked, nor are commands on a host without the users file.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ not return. A generated password is never printed, because a container's output 
 file before the user exists, so a crash cannot leave a user whose password nobody knows.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

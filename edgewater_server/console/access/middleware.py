@@ -7,8 +7,6 @@ runs until its last byte is sent. An event stream never finishes, so it has a se
 must not wait behind queries, so each of their routes has a separate limit of CONTROL_REQUESTS_MAX.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Build a limited viewer's overview. It starts empty, so that a new field of the full overview cannot reach them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ value is used is X-Forwarded-For, and only if the peer is in `trusted_proxies`. 
 each request. The pages and redirects use relative addresses, so only the cookie needs that path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ Missing files are created. This machine's addresses are checked every REFRESH_IN
 to the connections that are opened after it was issued.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A route that is missing here is closed to limited viewers, and fails the test of
 its handler must restrict everything that it returns, counts or caches to `request.scope["visible"]`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from edgewater_server.console.pages import ASSETS_PREFIX, PAGES

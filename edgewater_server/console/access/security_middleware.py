@@ -5,8 +5,6 @@ must name this machine or the host of the setting `url` (a foreign name that res
 served only to the console's own pages. Sign-in and roles are handled in `auth.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from urllib.parse import urlsplit
 

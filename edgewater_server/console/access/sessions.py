@@ -10,8 +10,6 @@ Limits: a user has at most SESSIONS_PER_USER_MAX sessions, and the least recentl
 expires IDLE_TIMEOUT_S after its last use, or LIFETIME_S after its start. The last use is saved every SAVE_INTERVAL_S.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Guarantees: each call uses the registry of the lake's latest snapshot. Retired devices stay visible with their history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple

@@ -4,8 +4,6 @@ The answer is shared between users and may be some seconds old, so it only names
 and the user's rights from `controls_api.py`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater.errors import quote_value

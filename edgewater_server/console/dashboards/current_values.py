@@ -1,7 +1,5 @@
 """Query the current values and the alarms of devices, which panels and the overview show and rank them by."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime
 from itertools import product

@@ -1,7 +1,5 @@
 """The errors of dashboard requests that have an HTTP status of their own, and the messages of failed panels."""
 
-from __future__ import annotations
-
 from edgewater.errors import EdgewaterError, RejectError
 from edgewater_server.console.access.middleware import conceal_error, may_reveal
 

@@ -6,8 +6,6 @@ A file has no time, revision or user, so equal dashboards give equal bytes in an
 Limits: a file may have FILE_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re
@@ -115,7 +113,7 @@ def _parse(text: str) -> tuple[str, str, Dashboard]:
         fields = json.loads(text)
     except json.JSONDecodeError:
         raise
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         raise RejectError("this is not a valid dashboard: a value is too long or too deeply nested") from None
     if not isinstance(fields, dict):
         raise RejectError('this is not a valid dashboard: write an object, like {"version": 1, "name": "Boilers"}')

@@ -3,8 +3,6 @@
 Dashboards refer to a device by its id, so they follow a change of its name or site in the registry.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import cache, cached_property

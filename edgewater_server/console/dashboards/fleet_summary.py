@@ -4,8 +4,6 @@ Limits: at most NAMES_MAX readings are looked at, and fewer if the fleet would h
 Those with limits are taken first.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT

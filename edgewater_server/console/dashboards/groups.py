@@ -5,8 +5,6 @@ own. A request waits for at most WAIT_S, because a browser has only six connecti
 are not ready by then are marked as `pending`, and their computation goes on for the next request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ An answer is kept under the devices that it is about, which have been chosen fro
 never has another customer's devices. Labels, units and current values are added to it at each refresh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Any, TypeVar
 

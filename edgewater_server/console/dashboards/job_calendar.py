@@ -1,7 +1,5 @@
 """Place a job's rows on a page's time axis. A row of a day or month begins at that date's midnight on the page."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, time, timedelta
 

@@ -8,8 +8,6 @@ Limits: a query returns at most BUCKETS_MAX buckets, or NAMES_MAX names.
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime

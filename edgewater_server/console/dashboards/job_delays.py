@@ -1,7 +1,5 @@
 """Find the delays of the jobs whose results a panel reads, so that a failing job marks only its own panels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from edgewater.protocol.streams import PARTIALS_SUFFIX

@@ -5,8 +5,6 @@ Guarantees: the result has `ts`, `device` and the panels' columns, and a column 
 own. The errors of `build_query()` and of its query may name tables and others' data, so the caller must conceal them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Guarantees: only a column that `adds_up` is summed, and nothing is averaged. The
 `name` of a row to a limited viewer, but an error may, so the caller must conceal it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ points, and all together PANEL_POINTS_MAX. They are chosen from at most FIXES_MA
 is left out, with a note.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Sequence

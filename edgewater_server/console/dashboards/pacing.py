@@ -11,8 +11,6 @@ which may have PENDING_PER_VIEWER_MAX of them.
 A request waits for up to WAIT_MAX_S, without a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ Guarantees: a file also has the devices for which the panel has no room. If they
 Limits: LINES_MAX lines of a chart, and VALUES_MAX devices of another panel.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Turn the data of a panel of readings into the rows of a file. The page Charts shares the rows of lines and states."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ SQL_RESERVED_S is kept for each panel, so that slow ones cannot use up the time 
 job's results counts as an SQL panel.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -8,8 +8,6 @@ LOOKBACK_S before them. A track's fixes are all in memory, so the caller must li
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -22,8 +22,6 @@ An unknown id has the status 404, and a revision that is not the current one 409
 libraries are imported on first use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """The devices that a dashboard, a panel or a viewer has chosen, in the three ways in which that can be written."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from edgewater.errors import RejectError

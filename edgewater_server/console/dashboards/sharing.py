@@ -3,8 +3,6 @@
 The devices themselves are limited by `Fleet`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec import UNSET

@@ -1,7 +1,5 @@
 """The values of `$from`, `$to`, `$step` and `$devices`, which SQL panels and the SQL page share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 

@@ -7,8 +7,6 @@ A repeated save stores nothing, and returns what the first one stored.
 Limits: there are at most DASHBOARDS_MAX dashboards. A change retries conflicts with other writers for TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Add to a Table's file what its page shows beside the values: the devices' names, the units, and the marks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

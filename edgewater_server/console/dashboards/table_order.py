@@ -7,8 +7,6 @@ Guarantees: rows are sorted only by cells that the panel shows, because the orde
 column. Such a column is refused without a look at the table, so the error does not tell whether it exists.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping

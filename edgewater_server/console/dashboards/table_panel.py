@@ -6,8 +6,6 @@ may see. It names no table, but an error may, so the caller must conceal it.
 Limits: the first ROWS_MAX rows in the viewer's order, or else the newest. The download has all of them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

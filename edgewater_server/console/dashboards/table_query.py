@@ -5,8 +5,6 @@ Guarantees: rows are sorted and compared with their device's limits in the query
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from decimal import Decimal

@@ -5,8 +5,6 @@ Guarantees: a column counts as days only if the syntax trees prove it. Whatever 
 Limits: a column is followed through at most SOURCES_MAX tables, CTEs and subqueries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

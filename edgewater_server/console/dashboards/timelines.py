@@ -4,8 +4,6 @@ Limits: buckets are at least a minute long, because numbers come from `readings_
 is looked for in the LOOKBACK_S before it. A text is cut to TEXT_CHARACTERS_MAX.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime

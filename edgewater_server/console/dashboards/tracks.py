@@ -9,8 +9,6 @@ as many at an end of the track, if a jump parts them from a longer stretch. Wild
 docs/jobs.md has the same limits for a jump.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ dashboard that is as it was at the file's export, or as the last import of the s
 file, and keeps a copy of one whose edits it replaces.
 """
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Decide which readings a panel shows when it has no room for all of them. The module is pure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from enum import IntEnum

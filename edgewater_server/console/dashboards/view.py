@@ -1,7 +1,5 @@
 """The time range and the devices that a viewer has chosen, which apply to all panels of a dashboard."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta

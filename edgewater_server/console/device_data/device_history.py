@@ -7,8 +7,6 @@ hour or more come from `readings_1h`. Buckets of a day or more start at midnight
 Limits: POINTS_MAX buckets, READINGS_MAX readings, TIMEOUT_S per query, and MEMORY_BYTES for all queries together.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

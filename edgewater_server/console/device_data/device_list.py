@@ -8,8 +8,6 @@ the latest. An expired list is still served if its rebuild takes over REBUILD_WA
 STALE_MAX_S ago. A search returns at most READINGS_MAX names of each device, first those that match it.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time
@@ -101,7 +99,7 @@ class DeviceListCache:
     def _refresh_in_background(self) -> None:
         try:
             self._refresh()
-        except (EdgewaterError, OSError):
+        except EdgewaterError, OSError:
             self._cached = None  # The next request rebuilds the list and gets the error.
 
     def _refresh(self) -> _CachedDeviceList:

@@ -5,8 +5,6 @@ table. A reading is left out if an unread file may have a newer value. A text is
 The caller limits the readings of a device with very many, so that the others' still fit into the query's limits.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypedDict

@@ -4,8 +4,6 @@ DuckDB's own conversion costs about a microsecond for each row. A zone has few c
 so a CASE over them is far cheaper.
 """
 
-from __future__ import annotations
-
 import bisect
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """List the devices of which a lake has readings, or what is left of them after their retention."""
 
-from __future__ import annotations
-
 from edgewater.protocol.streams import READINGS_TEXT
 from lake.snapshots.internal_snapshot import InternalSnapshot
 

@@ -4,8 +4,6 @@ Limits: READINGS_MAX columns. Streams have no aggregates, so a query reads the d
 TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -3,8 +3,6 @@
 A state with texts has a row for each of its values in an interval. Columns that no row fills are left out.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator, Mapping, Sequence
 from typing import IO, Any

@@ -3,8 +3,6 @@
 Limits: LINES_MAX lines, and CHOSEN_POINTS_MAX points in a line whose interval the user has chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 The request goes through the controller if there is one, because a cluster's gateway lets only that service read logs.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -6,8 +6,6 @@ is counted in one row. An hour belongs to the period in which it begins.
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence

@@ -5,8 +5,6 @@ whose period has lost rows to retention says so in its name.
 Limits: those of `query_api.py` and `excel_download.py`, and one download at a time for each user.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Start the processes that preview, import, list and undo for the import page."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 Limits: those of `uploads.py` apply. A file that has not been used for IDLE_S is deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import shutil

@@ -6,8 +6,6 @@ the same as on the command line.
 Guarantees: as for that command, an interrupted import resumes when the same file is uploaded again.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 Limits: the newest IMPORTS_SHOWN imports are listed. One list and one undo run at a time.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

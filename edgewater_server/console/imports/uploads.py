@@ -4,8 +4,6 @@ Limits: FILES_MAX files of BYTES_MAX each, and FREE_BYTES_MIN of the disk must s
 console has left behind are deleted when the next one starts.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -4,8 +4,6 @@ Limits: all dead letters are counted, but only the newest SOURCES_MAX sources ar
 REASONS_MAX reasons. A payload is shortened as in `edgewater dead-letters show`.
 """
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from lake.dead_letters.details import format_details

@@ -4,8 +4,6 @@ A page says "Live" only while there is none. Problems that delay no reading, suc
 rollout, are not among them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NotRequired, TypedDict
 

@@ -8,8 +8,6 @@ result RESULT_BYTES_MAX (in memory, before JSON encoding) and JSON_CHARACTERS_MA
 pages also apply.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import threading

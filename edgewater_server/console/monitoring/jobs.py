@@ -1,7 +1,5 @@
 """Build the data of the jobs page. Each failure is listed once, although a table, an engine and a worker report it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any

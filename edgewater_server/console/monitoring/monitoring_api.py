@@ -14,8 +14,6 @@
 that query the lake accept a `refresh` id (see `grafana.py`).
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Build the data of the overview page (problems and throughput) from a stack's status document."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NotRequired, TypedDict, cast, final
 

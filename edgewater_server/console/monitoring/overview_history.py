@@ -3,8 +3,6 @@
 `edgewater up` records it too, in its status file, because the console starts only when someone opens it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from edgewater.status.services import HistoryEntry

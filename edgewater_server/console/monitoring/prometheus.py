@@ -7,8 +7,6 @@ counted. Their names become labels only on request, because each name creates a 
 integer as a float (`500.0`, `5.2e+10`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ The values are for display only. They are what each service last wrote to its st
 Limits: the lake is read only while someone has the overview open, because its libraries take a lot of memory.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

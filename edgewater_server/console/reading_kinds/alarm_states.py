@@ -4,8 +4,6 @@ Limits: the newest ALARMS_MAX alarms of the period count. An alarm stores its nu
 looked up in `readings_text`, and is not found once it has expired there.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from edgewater.protocol.streams import READINGS_TEXT

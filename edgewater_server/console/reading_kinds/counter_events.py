@@ -7,8 +7,6 @@ The SQL refers to the window `series` and to the columns `at_s`, `min` and `max`
 It has no RANGE frames, for which DuckDB takes ten times as long as for `lag`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from lake.devices.reading_settings import CounterRestarts

@@ -8,8 +8,6 @@ after, and the hour has no leap. It is subtracted.
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ Elsewhere, and for an undeclared counter, the ends of a *stretch* stand for the 
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from edgewater_server.console.device_data.local_days import LocalDays

@@ -1,7 +1,5 @@
 """Query the counters and states of one device for its page. There are at most READINGS_MAX of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The part of a chart's range that has passed, and its windows in the snapshot's time zone."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, NamedTuple

@@ -9,8 +9,6 @@ no last value, so a state is unknown where its minutes have expired.
 
 # ruff: noqa: S608 - the SQL is put together from constants, numbers and quoted names
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

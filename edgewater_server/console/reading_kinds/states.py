@@ -3,8 +3,6 @@
 Limits: a series' STATES_MAX longest states keep their names, and the others count as one, whose name is None.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any

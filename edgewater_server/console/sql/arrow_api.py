@@ -7,8 +7,6 @@ Limits: CONCURRENT_COMMANDS_MAX commands run at a time, apart from the pages' qu
 is up to CHUNKS_AHEAD batches ahead of its client, which is dropped if it reads nothing for SEND_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

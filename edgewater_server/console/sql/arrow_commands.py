@@ -3,8 +3,6 @@
 Limits: queries and scans have the time and the memory of the console's own queries, or less if the client asks for it.
 """
 
-from __future__ import annotations
-
 import io
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A file that the console sends as a download, with the headers that say whether retention has thinned it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 

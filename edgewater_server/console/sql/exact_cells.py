@@ -1,7 +1,5 @@
 """Write the cells of the SQL page, which keep every digit of a number and tell NULL from an empty text."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

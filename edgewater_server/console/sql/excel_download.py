@@ -4,8 +4,6 @@ Limits: those of `query_api.py` for the query, CELLS_MAX cells and TEXT_BYTES_MA
 Large ones take turns, because they share one core, and at most LARGE_PENDING_MAX of them are unfinished.
 """
 
-from __future__ import annotations
-
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Mapping

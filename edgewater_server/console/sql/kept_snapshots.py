@@ -7,8 +7,6 @@ Guarantees: an id gives the same snapshot or an error, never a newer snapshot.
 Limits: SNAPSHOTS_MAX snapshots are kept. To make room, the user who has most loses the one that would expire first.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections import Counter

@@ -5,8 +5,6 @@ Guarantees: a device's bytes travel as base64 inside JSON, so a browser never in
 Limits: the values of one query take VALUE_BYTES_MAX together. A device's page shows NEWEST_COLUMNS_MAX columns.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Find the numeric columns of a result that say what was measured, such as a meter's number, and so are not drawn."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Hashable, Sequence

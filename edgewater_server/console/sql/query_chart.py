@@ -7,8 +7,6 @@ where that zone's clocks show it.
 Limits: the first `rows_max` rows, PLOTS_MAX plots, and LINES_MAX lines per plot.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """List the tables and views for the SQL page, in the order in which people look for them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater_server.network_sql import MEMORY_BYTES, TIMEOUT_S

@@ -1,7 +1,5 @@
 """One handler function for each Kafka request type. Handlers work on decoded requests and never touch sockets."""
 
-from __future__ import annotations
-
 from . import groups, metadata, produce_fetch, topic_admin
 from .context import BrokerContext, BudgetedResponse, Handler, HandlerResult
 

@@ -1,7 +1,5 @@
 """The state that every request handler receives, and the types that handlers return."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

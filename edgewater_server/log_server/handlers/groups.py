@@ -7,8 +7,6 @@ Limits: commit metadata has at most METADATA_CHARACTERS_MAX characters. Offsets 
 exist.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

@@ -5,8 +5,6 @@ Guarantees: a producer id is returned only after its block has been durably rese
 Limits: a topic is described once even if a request repeats it, so partitions_max bounds the response size.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import uuid

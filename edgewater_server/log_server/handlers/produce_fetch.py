@@ -7,8 +7,6 @@ Limits: a fetch returns at most fetch_bytes_max, or one batch if that is larger,
 slow clients have unsent_bytes_max of records outstanding, a fetch reads nothing and waits for that budget.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Limits: all topics together have at most partitions_max partitions. Each change 
 the event loop between changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The data types and reason codes of MQTT (MQTT 5, sections 1.5 and 2.4)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from edgewater.errors import DecodeError, quote_value

@@ -1,7 +1,5 @@
 """Parse the packets that clients send (MQTT 5 and 3.1.1, section 3). Invalid bytes raise PacketError."""
 
-from __future__ import annotations
-
 import re
 import struct
 

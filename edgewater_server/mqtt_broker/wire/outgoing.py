@@ -1,7 +1,5 @@
 """Encode the packets that the broker sends, in the client's version of MQTT."""
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Sequence

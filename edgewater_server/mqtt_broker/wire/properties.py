@@ -3,8 +3,6 @@
 Limits: a packet has at most PROPERTIES_MAX properties, so that reading one cannot hold up the other clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from enum import IntEnum
 from typing import Any

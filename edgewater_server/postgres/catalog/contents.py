@@ -1,7 +1,5 @@
 """Build the rows behind the catalog's views: the lake's tables and columns, the types, and a session's settings."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping, Sequence
 

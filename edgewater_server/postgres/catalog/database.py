@@ -4,8 +4,6 @@ Guarantees: the lake's engine runs the query, so it has the same guard, lock-dow
 catalog describes the snapshot that it is given: its rows are built for each query, and only the instance is reused.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager

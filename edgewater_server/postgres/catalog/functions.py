@@ -4,8 +4,6 @@ A column of a subquery would hide an argument's column of the same name. The sub
 tables of `contents.py`, whose column names contain a space.
 """
 
-from __future__ import annotations
-
 USER_KEYWORDS = ("current_user", "session_user", "current_role", "user")
 OBJECT_TYPES = ("regclass", "regnamespace", "regproc", "regtype")
 

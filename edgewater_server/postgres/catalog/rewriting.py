@@ -1,7 +1,5 @@
 """Translate a catalog query from PostgreSQL's dialect to DuckDB's. Those of the lake's data go to `dialect/`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from edgewater.errors import quote_value

@@ -3,8 +3,6 @@
 Only names in the tree count, so a string, a comment or a column such as `pg_x` never changes where a query goes.
 """
 
-from __future__ import annotations
-
 import re
 
 from edgewater_server.postgres.nodes import parse_select

@@ -7,8 +7,6 @@ query that is sent here by mistake fails.
 
 # ruff: noqa: S608 - The SQL is constant.
 
-from __future__ import annotations
-
 CATALOG_OID = 11
 MAIN_OID = 2200
 _LAKE_SCHEMA = f'(SELECT min("schema name") FROM "schema rows" WHERE "schema oid" = {MAIN_OID})'

@@ -1,7 +1,5 @@
 """Rules for casts, including those to text that `||` and `concat()` imply."""
 
-from __future__ import annotations
-
 import re
 
 from edgewater_server.postgres.errors import PostgresError

@@ -4,8 +4,6 @@ A pattern that is not supported is refused. Unlike PostgreSQL, `to_timestamp` al
 format.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import groupby

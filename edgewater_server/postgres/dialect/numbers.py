@@ -6,8 +6,6 @@ is not known in advance, such as a quotient or a mean, is therefore computed as 
 takes those casts out before the query runs.
 """
 
-from __future__ import annotations
-
 import re
 
 from edgewater_server.postgres.errors import PostgresError

@@ -4,8 +4,6 @@ A parameter is open if the client has neither declared its type nor cast it. Dri
 these types, and refuse to send a number or a time for a text parameter.
 """
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from edgewater_server.postgres.nodes import build, get_arguments, get_function_name, list_operands, replace_node

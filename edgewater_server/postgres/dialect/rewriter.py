@@ -3,8 +3,6 @@
 DuckDB's dialect gets only what would otherwise fail: the schema `public` and the functions that DuckDB lacks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Rules for `generate_series`, which in DuckDB returns a list outside FROM, and always BIGINT for integers."""
 
-from __future__ import annotations
-
 from edgewater_server.postgres.nodes import build, get_arguments, get_function_name, replace_node
 from lake.query.syntax.syntax_tree import Node, parse_template
 

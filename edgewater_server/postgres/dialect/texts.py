@@ -1,7 +1,5 @@
 """Rules for LIKE, SIMILAR TO, `~`, `substring()` and string constants with escapes."""
 
-from __future__ import annotations
-
 import re
 
 from edgewater_server.postgres.errors import PostgresError

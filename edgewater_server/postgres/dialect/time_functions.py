@@ -1,7 +1,5 @@
 """Rules for `date_bin`, `date_trunc`, `extract`, AT TIME ZONE and differences of times."""
 
-from __future__ import annotations
-
 from edgewater.errors import quote_value
 from edgewater_server.postgres.errors import PostgresError
 from edgewater_server.postgres.nodes import build, format_failure, get_arguments, make_string, replace_node

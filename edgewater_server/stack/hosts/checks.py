@@ -1,7 +1,5 @@
 """Find what keeps a machine from being a host of a cluster, in its settings, its data folder and its logins."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path
@@ -138,5 +136,5 @@ def _is_broker_running(address: Address, identity: Path) -> bool:
             context.wrap_socket(connection, server_hostname=address.host),
         ):
             return True
-    except (OSError, EdgewaterError):
+    except OSError, EdgewaterError:
         return False  # If the certificate is unusable, the bridge reports that.

@@ -3,8 +3,6 @@
 It has the console and the agent and, if other machines can connect, the CA and the controller.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from pathlib import Path

@@ -6,8 +6,6 @@ first host (see `edgewater_server/hosts/`).
 Guarantees: the line is used only after every other check has passed. Later starts do not need the CA.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import replace

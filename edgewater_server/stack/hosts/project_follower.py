@@ -4,8 +4,6 @@ A digest leaves out what may differ between hosts with the same project: its fol
 layout of the settings, the sections that have addresses, and passwords. See `stream_jobs/cluster/`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -4,8 +4,6 @@ Limits: if the lake does not answer in time, the start goes on. The services the
 store digests, register a job or apply for the alarms (see `stream_jobs/cluster/lake_generation.py`).
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 A stack that is in no cluster has the first host's role. See `first_host.py` and `further_host.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol

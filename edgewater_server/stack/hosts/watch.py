@@ -3,8 +3,6 @@
 Limits: a stopping host waits DRAIN_TIMEOUT_S for its journals. What remains is stored after its next start.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Keep the values that were used last, within limits on their number and size."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from threading import Lock

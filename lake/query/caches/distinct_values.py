@@ -6,8 +6,6 @@ writer has vouched for it (`parquet_writer.EXACT_DICTIONARIES`), as in compacted
 Limits: the values of up to `FILES_CACHED` files are cached, but for each table only of the files last asked for.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Collection, Iterable

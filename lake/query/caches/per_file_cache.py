@@ -7,8 +7,6 @@ Limits: a process caches the most recent queries, up to `CACHE_BYTES_MAX` in tot
 not cached. Files in an object store are read every time.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -7,8 +7,6 @@ compaction replace files, and so end a result's life. See `per_file_cache.py` fo
 Limits: a process keeps the RESULTS_MAX results that were used last, up to BYTES_MAX in total.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import NamedTuple
 

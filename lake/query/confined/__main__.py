@@ -1,7 +1,5 @@
 """Start a query process. Its standard input is a socket to the service, and TMPDIR is a folder of its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Exchange frames between a service and its query process. A frame has a kind, a length and a payload."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Guarantees: a process is reused only after its request has ended. One that ignor
 own query fails, and never with a result that looks whole.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import signal

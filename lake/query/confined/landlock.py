@@ -4,8 +4,6 @@ Limits: reading, the network, and the modes and times of files are not restricte
 truncated without being opened for writing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ The kernel refuses to map more than RLIMIT_DATA. That has to leave room for the 
 hardly used, and macOS does not enforce it. So the process also watches its resident memory.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

@@ -1,7 +1,5 @@
 """The payloads of frames. They are MessagePack and Arrow IPC, so decoding them runs no code of the sender's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import fields, replace
 from functools import lru_cache

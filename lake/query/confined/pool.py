@@ -4,8 +4,6 @@ Limits: there is a process for each running query. The callers limit how many ru
 one idle process.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import socket

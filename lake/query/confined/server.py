@@ -4,8 +4,6 @@ The main thread runs them. Another thread receives frames, watches the memory, a
 service has gone.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

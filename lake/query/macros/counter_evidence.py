@@ -4,8 +4,6 @@ A verdict on the time from a to b uses only the readings from b - max_gap to a +
 `earliest_us` and `latest_us`. So a result depends only on the readings within `max_gap` of it.
 """
 
-from __future__ import annotations
-
 from lake.query.macros.series_spans import GAP_US
 
 NEIGHBORS = 32

@@ -6,8 +6,6 @@ Its argument `restarts` selects a rule. A rule is a SELECT of spans with `device
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_rule import correct_glitches
 from lake.query.macros.counter_spans import COUNTER_SPANS
 from lake.query.macros.daily_rule import DAILY_SPANS, GAP_IS_TOO_SHORT

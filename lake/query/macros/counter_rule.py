@@ -18,8 +18,6 @@ Limits: a verdict looks at NEIGHBORS changes on each side, so the work is linear
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_evidence import (
     MONTH_US,
     NEIGHBORS,

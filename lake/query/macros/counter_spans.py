@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.series_spans import FINITE_NUMBER, select_readings, select_spans
 
 # Without the margin for rounding, a fall from 50000.3 to 50000.2 would exceed a tolerance of 0.1.

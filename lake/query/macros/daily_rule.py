@@ -18,8 +18,6 @@ Limits: the work is a few sorts, even if every other reading falls.
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_spans import COUNTER_SPANS
 from lake.query.macros.series_spans import GAP_US
 

@@ -1,7 +1,5 @@
 """SQL macros that Edgewater adds to DuckDB. Those that make regular series are in `series_macros.py`."""
 
-from __future__ import annotations
-
 from lake.query.macros.local_clock import subtract_elapsed
 from lake.query.macros.series_macros import SERIES_MACROS
 

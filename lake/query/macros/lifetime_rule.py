@@ -16,8 +16,6 @@ Limits: a glitch ends within NEIGHBORS changes or NEIGHBORS jumps, so the work i
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_evidence import (
     DAY_US,
     HOUR_US,

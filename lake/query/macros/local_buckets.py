@@ -5,8 +5,6 @@ first, where a second macro leads to DuckDB's function. So rollups and views in 
 another zone is created in the macro's schema.
 """
 
-from __future__ import annotations
-
 from lake.query.macros.definitions import MACRO_NAMES
 from lake.query.macros.local_clock import (
     DUCKDB_BUCKET,

@@ -5,8 +5,6 @@ ones keep their length, so that the hour which repeats in autumn is not merged. 
 does neither for hours: it counts them from a local midnight in January 2000.
 """
 
-from __future__ import annotations
-
 DUCKDB_BUCKET = "system.main.time_bucket"
 SESSION_ZONE = "current_setting('TimeZone')"
 

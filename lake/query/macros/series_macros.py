@@ -7,8 +7,6 @@ If a change gives an existing call another result, raise its version in `lake/de
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_macro import COUNTER_MACRO
 from lake.query.macros.series_spans import (
     FINITE_NUMBER,

@@ -10,8 +10,6 @@ Guarantees: a piece depends only on the readings within `max_gap` of it, which t
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.local_clock import DUCKDB_BUCKET, SESSION_ZONE, follows_clock, short_window_offset, window_start
 
 UNAVAILABLE_TEXTS = ("unavailable", "unknown")

@@ -8,8 +8,6 @@ the preceding day may lack three hours. A shorter `max_gap` finds nothing.
 
 # ruff: noqa: S608 - the SQL is put together from constants
 
-from __future__ import annotations
-
 from lake.query.macros.counter_evidence import DAY_US, HOUR_US, REACH_US, SHORT_US, is_same_series
 
 _HISTORY_US = f"least({DAY_US}, greatest({REACH_US}, {DAY_US}) - {SHORT_US})"

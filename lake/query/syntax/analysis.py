@@ -7,8 +7,6 @@ Guarantees: if the answer is known, no string, comment, alias, column or CTE pas
 is not listed here makes the answer unknown.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tell from a query's text whether its calls of `time_bucket()` follow the time zone."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from lake.query.macros.local_buckets import needs_local_buckets

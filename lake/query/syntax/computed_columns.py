@@ -1,7 +1,5 @@
 """Find the columns of a query whose values may no longer have the unit of the reading that they are named after."""
 
-from __future__ import annotations
-
 from lake.query.syntax.sql_parser import parse_sql
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 

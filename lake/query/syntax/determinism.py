@@ -1,7 +1,5 @@
 """Recognize queries whose results can differ between two runs over the same rows. They cannot be stored."""
 
-from __future__ import annotations
-
 from lake.query.syntax.syntax_tree import Node, walk_syntax_tree
 
 VOLATILE_FUNCTIONS = frozenset(

@@ -5,8 +5,6 @@ place. A part of a WHERE clause that is not understood counts as true. A conditi
 same value in every time zone.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

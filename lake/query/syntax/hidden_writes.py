@@ -1,7 +1,5 @@
 """Reject a SELECT that could write. DuckDB lets an instance overwrite every file that it may read."""
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 

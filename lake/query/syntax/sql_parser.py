@@ -1,7 +1,5 @@
 """Ask DuckDB's parser about SQL text. Nothing here reads a table."""
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any

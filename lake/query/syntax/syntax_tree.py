@@ -1,7 +1,5 @@
 """Read and rewrite the syntax trees that DuckDB's `json_serialize_sql` returns."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache, lru_cache

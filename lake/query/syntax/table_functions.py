@@ -3,8 +3,6 @@
 A test fails when DuckDB has a table function or table macro that is in neither set.
 """
 
-from __future__ import annotations
-
 from lake.query.macros.definitions import WINDOW_MACROS
 
 BINDS_SQL = "json_serialize_plan"

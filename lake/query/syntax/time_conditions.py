@@ -9,8 +9,6 @@ may plan it, even if it came from the network.
 Limits: a statement with more than `PARTS_MAX` tables and comparisons is not described.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterator, Sequence
@@ -104,7 +102,7 @@ def find_table_reads(sql: str) -> tuple[TableRead, ...]:
         return ()
     try:
         return tuple(_StatementReader(root).list_reads())
-    except (_UnsupportedError, RecursionError):
+    except _UnsupportedError, RecursionError:
         return ()
 
 

@@ -9,8 +9,6 @@ bridge does so at the same time.
 Limits: the deduplication states of all partitions are in memory. Every call to the log has a timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Protocol
 

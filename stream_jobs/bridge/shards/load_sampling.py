@@ -7,8 +7,6 @@ a numbered shard table.
 Limits: SAMPLE_RECORDS records per partition are read, one at a time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol

@@ -10,8 +10,6 @@ Limits: there are at most as many moves as shards. A shard cannot be split, so a
 single shard exceeds a partition's share. `ratio_after` shows that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

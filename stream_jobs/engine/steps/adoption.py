@@ -4,8 +4,6 @@ Those releases did not record what retention has deleted. Where it may have dele
 horizon: it is never undone, because the rows before it could not be replayed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

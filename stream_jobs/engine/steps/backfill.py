@@ -6,8 +6,6 @@ They include the key with the most unread rows, because parts follow the order o
 Limits: rows that arrive during a backfill are added to its total at the next count, after _RECOUNT_INTERVAL_S or more.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Find the rows that the live job of a stateful step has not processed yet, from what it has stored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 

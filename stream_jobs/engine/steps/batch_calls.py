@@ -4,8 +4,6 @@ A call that fails is repeated on each half of its rows, until the rows that it f
 fails for everything stops its step instead, because a typo must not turn the whole history into dead letters.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from functools import partial
 from itertools import accumulate, chain

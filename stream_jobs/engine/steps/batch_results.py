@@ -4,8 +4,6 @@ The engine replaces results by key and `row_ts`. It would not find one that belo
 that result again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

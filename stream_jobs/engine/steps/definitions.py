@@ -5,8 +5,6 @@ definitions in the step's progress (`Progress.earlier`), until the engine has de
 It keeps the results if only views have changed. If the results have other keys or times, a rerun must replace them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec

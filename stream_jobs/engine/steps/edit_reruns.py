@@ -6,8 +6,6 @@ One engine does the work, that of the lowest slot concerned. The others wait.
 Limits: a refusal is remembered until the job starts again or its input is edited. An interrupted rerun starts over.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 import tempfile
@@ -49,7 +47,7 @@ class _Edit:
     earlier: list[tuple[CatalogEntry, ...]]
     definition: str
     slots_to_rerun: list[int]
-    parts: Generator[None, None, None] | None = None
+    parts: Generator[None] | None = None
     """The rest of the rerun, if it has begun."""
     refusal: str = ""
 
@@ -116,7 +114,7 @@ class EditReruns:
             edit.parts = parts
             return
 
-    def _rerun(self, edit: _Edit, source: StepInput) -> Generator[None, None, None]:
+    def _rerun(self, edit: _Edit, source: StepInput) -> Generator[None]:
         """Yield after each part of the rows, so that the job's other steps get their turns."""
         step = source.step
         journal = self._locate_journal(step.id)

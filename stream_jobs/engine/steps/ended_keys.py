@@ -7,8 +7,6 @@ A horizon that a wrong clock has set is lowered again, so it is not trusted alon
 by a second measure: the time of the latest frozen row, plus the time for which the engine has since run without rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from lake.transaction_log.regions import BEFORE_ALL

@@ -1,7 +1,5 @@
 """Describe the rows that a stateful step fails for, and the results that a table rejects."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any
@@ -58,7 +56,7 @@ def _encode_value(value: object) -> msgspec.Raw:
         value = str(value)  # It would become null, which hides the cause of the failure.
     try:
         return msgspec.Raw(msgspec.json.encode(value, enc_hook=repr))
-    except (TypeError, UnicodeError, OverflowError, RecursionError):
+    except TypeError, UnicodeError, OverflowError, RecursionError:
         return msgspec.Raw(msgspec.json.encode(ascii(value)))
 
 

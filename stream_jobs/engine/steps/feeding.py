@@ -1,7 +1,5 @@
 """Give the unread rows of keys to the runner, one bounded part at a time, and add checkpoints to their histories."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

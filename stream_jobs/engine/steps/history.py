@@ -7,8 +7,6 @@ Checkpoints are kept at the last two multiples of 1, 4, 16 and so on minutes, an
 the rows to replay depend on how late a row is, not on the length of the history.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import lru_cache

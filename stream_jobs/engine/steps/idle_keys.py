@@ -1,7 +1,5 @@
 """Find the keys whose idle function is due, without looking at the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from lake.transaction_log.regions import AFTER_ALL

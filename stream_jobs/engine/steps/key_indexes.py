@@ -1,7 +1,5 @@
 """Find keys by a time without looking at the others, so that a pass costs no more for a step with many keys."""
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping

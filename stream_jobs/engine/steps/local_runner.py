@@ -1,7 +1,5 @@
 """Run the functions of a job's stateful steps in this process. This module does not load the lake or DuckDB."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext

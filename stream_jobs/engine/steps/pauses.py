@@ -1,7 +1,5 @@
 """Let `jobs rerun` pause a step while it commits. The position `<table>/pause` has the time at which the pause ends."""
 
-from __future__ import annotations
-
 from lake.snapshots.progress import ProgressStore
 from lake.tables.staging import PositionUpdate
 from lake.transaction_log.clock_jumps import GAP_US_MAX

@@ -3,8 +3,6 @@
 All messages can be encoded with msgspec's MessagePack. Tables are Arrow IPC streams, and times are microseconds.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

@@ -9,8 +9,6 @@ processes the rows that have changed since the rerun began, so what it wrote for
 Limits: the journal has all results, uncompressed. Memory holds the checkpoints and the failed rows.
 """
 
-from __future__ import annotations
-
 import copy
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The file in which `jobs rerun` notes its progress. Each entry has its size, its CRC-32 and its MessagePack."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Such a row costs results if it had one, or if its key ends up with fewer. A resu
 its row, so it counts for all rows that share those.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence

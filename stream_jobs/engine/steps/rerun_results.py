@@ -3,8 +3,6 @@
 The new results stay in the rerun's journal, so memory does not grow with their number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain

@@ -1,7 +1,5 @@
 """Build a table from the records that a stateful step has returned for a batch, column by column."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Turn what a stateful step has returned into changes to its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

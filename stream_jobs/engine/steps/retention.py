@@ -1,7 +1,5 @@
 """The retention horizons of a stateful step, at which each key keeps a checkpoint so that its totals survive."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

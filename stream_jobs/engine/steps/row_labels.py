@@ -3,8 +3,6 @@
 Checkpoints store keys and sums of hashes, so their values must stay the same in every release.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from functools import reduce

@@ -7,8 +7,6 @@ such calls, because checking any other state encodes it anyway.
 Guarantees: a call that fails leaves no trace in the state or the results.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ With little traffic, a query costs the same whatever it reads. So one query serv
 rows, and to feed them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pyarrow as pa

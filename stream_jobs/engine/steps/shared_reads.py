@@ -5,8 +5,6 @@ Guarantees: a read that fails is not kept, and a slow read delays only the threa
 Limits: a lake's results take at most `BYTES_MAX`, and `drop_old()` removes those older than `AGE_MAX_S`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from threading import Lock

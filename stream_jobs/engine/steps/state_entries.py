@@ -7,8 +7,6 @@
 An entry is written only by the owner of its key's slot, in a transaction that advances the slot's progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Describe the state of a stateful step's table from the lake alone, whether or not an engine runs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Guarantees: a step whose input cannot be read stops only its own tables, and the
 failure, the step starts again from its stored checkpoints.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime

@@ -4,8 +4,6 @@ A key is named by the JSON array of its values. The same SQL names the key of an
 of a stored step has no `device`, all its rows have the key [null].
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import Counter

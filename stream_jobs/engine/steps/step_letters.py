@@ -6,8 +6,6 @@ a late or deleted row, the same transaction replaces the dead letters of those r
 Releases up to ce631682 stored neither the step, the key nor the row's time. These are read from the reason and payload.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ Limits: memory holds the history of every key that has not been freed (see `ende
 object must be discarded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

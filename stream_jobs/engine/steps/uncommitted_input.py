@@ -4,8 +4,6 @@ With little traffic, planning a query of the table is most of a step's work. Her
 DuckDB still computes their keys and hashes, because checkpoints store those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

@@ -6,8 +6,6 @@ commit it. Losing it is like a crash before that commit: the rows after the last
 Guarantees: every transaction of the results' owner includes them, so no checkpoint is ahead of the committed results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Find out what a changed region means for each key: nothing, new rows, or a rewind to an earlier checkpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -6,8 +6,6 @@ values of each row as lists, and Arrow spreads those over the columns. The rows,
 Limits: lists cannot spill to disk, so the number of readings is bounded. With more, the view's planning pays off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pyarrow as pa

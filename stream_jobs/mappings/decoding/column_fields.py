@@ -1,7 +1,5 @@
 """Find the field for each of a mapping's `columns`, however the user has spelled its path. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from stream_jobs.mappings.definition.rules import MappingRule

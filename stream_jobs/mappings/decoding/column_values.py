@@ -6,8 +6,6 @@ that its column's type cannot hold is an odd cell, which is sent in a sibling co
 Limits: a row's columns and their siblings must fit in one batch.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -87,7 +85,7 @@ def _to_text(value: Any, column: ColumnRule) -> str:
 def _format_json(value: Any, column: ColumnRule) -> str:
     try:
         return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         raise DecodeError(f"field {quote_value(column.path)} cannot be written as JSON again") from None
 
 

@@ -3,8 +3,6 @@
 Limits: an item has at most ITEM_READINGS_MAX readings and ITEM_BYTES_MAX, so that it fits into a batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from collections.abc import Mapping as Map
 from operator import itemgetter

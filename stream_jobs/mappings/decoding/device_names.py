@@ -1,7 +1,5 @@
 """Turn the names in messages into devices, and notice when two names share a device or one name has two. No I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import unicodedata
 

@@ -8,8 +8,6 @@ them to other hosts.
 Limits: at most OWNERS_MAX names have an owner. Further senders get a name that has none, and may share it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import weakref

@@ -5,8 +5,6 @@ reading `disk.sda.used` is also `used`, `fields.used` and `disk.used`. Here `fie
 values, and `used` is the *field*.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 

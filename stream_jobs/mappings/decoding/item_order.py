@@ -3,8 +3,6 @@
 A series is one reading of one device on one topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A `*` stands for each object or list inside a list or an object. A field that an
 around it, and `../id` skips the item's own `id`.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ Guarantees: the columns have exactly the readings that `decode.py` gives for eac
 Limits: a payload has at most PAYLOAD_BYTES_MAX, except for an array of such objects.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -8,8 +8,6 @@ line is rejected. Over MQTT and Kafka, the line gets the time of receipt. An imp
 Limits: the rejected lines of one call share a few dead letters, so that they do not use up the quota of those.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Callable, Iterable

@@ -10,8 +10,6 @@ Limits: the cache takes about CACHED_BYTES_MAX of memory (see `CacheBudget`). Se
 that they have in common, so that is enough for 75,000 hosts or more.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from sys import getsizeof

@@ -5,8 +5,6 @@ A bare time is a text without an offset.
 Guarantees: only the message and its time of receipt decide, so a message that is delivered again gets the same times.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Group the messages of a run without changing the order of any device's messages. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from typing import TypeVar
 

@@ -12,8 +12,6 @@ If the sender may not write some of the message's devices (see `enrolled_devices
 each of them. If the whole message is kept for that cause, its reason starts with "refused by mapping NAME: ".
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 
@@ -49,7 +47,7 @@ def decode_partial_payload(payload: bytes) -> tuple[frozenset[str], bytes]:
         header = json.loads(line)
         paths = frozenset(header["left_out"])
         size = header["message_bytes"]
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise RejectError("its payload does not start with the list of the values that were left out") from None
     if size != len(message):
         raise RejectError(f"it has {len(message)} of the message's {size} bytes")

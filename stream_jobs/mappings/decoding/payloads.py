@@ -1,7 +1,5 @@
 """Parse a payload as strict JSON or as a plain value, and look up its fields by path. No I/O."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

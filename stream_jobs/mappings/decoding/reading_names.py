@@ -4,8 +4,6 @@ Guarantees: the result depends only on the name, and a name that fits is not cha
 function, so its results must never change.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 NAME_BYTES_MAX = 128

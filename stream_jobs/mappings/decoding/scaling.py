@@ -3,8 +3,6 @@
 The arithmetic is decimal, so that 3 with a scale of 0.1 is stored as 0.3 and not as 0.30000000000000004.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 from collections.abc import Mapping as Map

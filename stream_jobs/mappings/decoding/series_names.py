@@ -5,8 +5,6 @@ Guarantees: a name depends only on the point and the mapping.
 Limits: collisions are noticed among the last READINGS_MAX readings.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 from collections.abc import Mapping as Map

@@ -7,8 +7,6 @@ Limits: the shapes and forecasts of a mapping take about CACHED_BYTES_MAX of mem
 the meanings of the last CACHED_STRINGS_MAX short strings are kept.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -98,7 +96,7 @@ class ShapeLearner:
             if type(document) not in (dict, float, int, bool):
                 return None
             plan, depends_on_topic = _make_plan(route, document)
-        except (DecodeError, RejectError):
+        except DecodeError, RejectError:
             return None
 
         name = ""

@@ -1,7 +1,5 @@
 """Keep the spelling of the fields that a mapping lists in `texts`. No I/O."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import re

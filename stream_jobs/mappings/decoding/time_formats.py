@@ -1,7 +1,5 @@
 """Propose the `time_format` for the text of a time."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

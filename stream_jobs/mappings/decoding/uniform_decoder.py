@@ -4,8 +4,6 @@ Guarantees: the items are exactly those that `MessageDecoder.decode()` gives. Wh
 or a report about its time, is left to that method. The messages of each device keep their order, also across topics.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence

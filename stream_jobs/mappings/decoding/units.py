@@ -1,7 +1,5 @@
 """Separate a number from the unit that follows it in a string."""
 
-from __future__ import annotations
-
 import re
 
 _NUMBER_AND_UNIT = re.compile(r"([+-]?[0-9]{1,20}(?:[.,][0-9]{1,20})?) ?([^\s0-9.,:+-]\S{0,15})")

@@ -1,7 +1,5 @@
 """Find the entries of a mapping that do nothing to a message, by decoding it again without each. No I/O."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from typing import Any

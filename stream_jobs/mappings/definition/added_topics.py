@@ -3,8 +3,6 @@
 They never take a message that another mapping of the file reads, so no value is stored twice.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The keys of a `[[mappings]]` table, and the checks that all of them share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Map
 from typing import Any
 

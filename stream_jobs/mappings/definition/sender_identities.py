@@ -3,8 +3,6 @@
 All topics of one sender must give the same identity, or its series would be split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 Identify = Callable[[str], str]

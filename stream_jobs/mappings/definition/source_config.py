@@ -1,7 +1,5 @@
 """Parse the keys of a `[[mappings]]` table that name its source: filters, brokers, a Kafka topic or an HTTP token."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 

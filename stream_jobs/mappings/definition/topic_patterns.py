@@ -9,8 +9,6 @@ A template is text with placeholders: `{1}` (level 1, counted from 0), `{-1}` (t
 Limits: MQTT allows 65,535 bytes in a topic, and a template has at most TEMPLATE_CHARACTERS_MAX characters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

@@ -3,5 +3,3 @@
 `parsers.py` lists the formats, and `detection.py` proposes one for sampled messages. A format's library is imported
 when the first payload needs it.
 """
-
-from __future__ import annotations

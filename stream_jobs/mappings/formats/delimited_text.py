@@ -3,8 +3,6 @@
 Values stay text, because mappings read quoted numbers as numbers. A value without a name is named by its position.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

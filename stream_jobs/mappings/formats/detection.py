@@ -4,8 +4,6 @@ Short payloads are valid in several formats: `5` is JSON, MessagePack and CBOR. 
 binary format, and a binary format is proposed only if it alone reads every sample as an object, an array or a float.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

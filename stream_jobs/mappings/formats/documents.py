@@ -6,8 +6,6 @@ mapping reports as left out.
 Limits: DEPTH_MAX levels of nesting. No value is larger than its encoding, because CBOR's references are not followed.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import io
 from collections.abc import Callable
@@ -37,7 +35,7 @@ def _expand_strings(value: Any, depth: int) -> Any:
     if isinstance(value, str) and value.lstrip().startswith(("{", "[", '"{', '"[')):
         try:
             inner = parse_payload(value.encode())
-        except (DecodeError, UnicodeEncodeError):
+        except DecodeError, UnicodeEncodeError:
             return value  # Text such as "[warning] low" only looks like JSON.
         return _expand_strings(inner, depth)
     if isinstance(value, dict):

@@ -4,8 +4,6 @@ air,room=lab temp=20.5,fan=2i 1773475200000000000
 {"name": "air", "tags": {"room": "lab"}, "fields": {"fan": 2, "temp": 20.5}, "timestamp": 1773475200000000000}
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator

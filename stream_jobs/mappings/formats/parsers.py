@@ -1,7 +1,5 @@
 """The values of a mapping's `format`, and the parser of each. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Mapping as Map
 from typing import Any

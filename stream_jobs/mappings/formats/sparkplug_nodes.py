@@ -11,8 +11,6 @@ gap, the aliases are valid again, and the result includes the messages that have
 Limits: the births take about STATE_BYTES_MAX. Beyond that, the nodes that were seen least recently are forgotten.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field

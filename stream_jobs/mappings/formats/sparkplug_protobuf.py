@@ -4,8 +4,6 @@ The schema is declared here and not generated, because generated code is tied to
 fields that become rows.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from typing import Any

@@ -4,8 +4,6 @@ A message's position is its `seq` without that wraparound. A broker keeps the or
 message of one device may overtake that of another.
 """
 
-from __future__ import annotations
-
 OVERTAKING_MAX = 16
 """A message is lost once this many later ones have been sent."""
 _SEQ_COUNT = 256

@@ -10,8 +10,6 @@ A file has any number of tables, each with its own header. The columns beside `_
 Flux's `pivot()` those two are missing, and the columns outside the group key are the fields.
 """
 
-from __future__ import annotations
-
 import csv
 import datetime as dt
 from collections.abc import Callable, Iterable, Iterator

@@ -6,8 +6,6 @@ by themselves, and the newest times of two messages are compared.
 Limits: the last message is summarized for each series that has rows on a day when the clocks change.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise

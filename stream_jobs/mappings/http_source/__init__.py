@@ -4,5 +4,3 @@
 them, with the help of `access.py`, `bodies.py` and `handshakes.py`, and puts them into the queue of `writes.py`. The
 process's main loop takes them from it and decodes them with `source.py`, which skips what `retries.py` recognizes.
 """
-
-from __future__ import annotations

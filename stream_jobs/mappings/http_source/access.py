@@ -4,8 +4,6 @@ Guarantees: no error message contains a token, and the time of a check does not 
 While a mapping's token file is not valid, no token selects that mapping.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

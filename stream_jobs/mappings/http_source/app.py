@@ -12,8 +12,6 @@ the body is read. Neither the query string nor the path of a request without a v
 Limits: a body may pause for BODY_PAUSE_S, and take BODY_TIMEOUT_S in all. A path has at most PATH_CHARACTERS_MAX.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 Limits: the body has at most `bytes_max`, both as it is sent and unpacked. No more than that is ever unpacked.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from edgewater.errors import quote_value

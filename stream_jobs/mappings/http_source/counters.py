@@ -4,8 +4,6 @@ Limits: each mapping raises at most one alert per minute. A request that is not 
 none, because anybody can send one; it is counted, and logged at the same rate.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Databases and retention policies have no effect here. Many clients refuse to wri
 Limits: a mapping lists the last DATABASES_MAX databases that were created, until the process exits.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict, deque
 from collections.abc import Mapping as Map

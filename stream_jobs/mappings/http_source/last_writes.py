@@ -8,8 +8,6 @@ memory has the last LINES_MAX lines, with at most FIELD_BYTES_MAX of fields, eac
 sent. Where several lines share a point, their fields count as lines too.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from typing import NamedTuple

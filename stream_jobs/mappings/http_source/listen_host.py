@@ -1,7 +1,5 @@
 """Choose the address of the HTTP port. All hosts of a cluster share a project, whose `http_host` may be the first's."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

@@ -7,8 +7,6 @@ Limits: a request's head has at most HEAD_BYTES_MAX. A chunked body may have abo
 chunks, and in its trailers. Reading pauses while more than PIPELINED_BYTES_MAX wait behind an unanswered request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import re

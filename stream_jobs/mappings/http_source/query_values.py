@@ -3,8 +3,6 @@
 Guarantees: the object has neither a token of the mapping nor a parameter that is named like a credential.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

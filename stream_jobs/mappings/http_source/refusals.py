@@ -1,7 +1,5 @@
 """The error with which a request is refused before any of its rows is queued."""
 
-from __future__ import annotations
-
 from edgewater.errors import RejectError
 
 

@@ -9,8 +9,6 @@ Limits: beyond RELAYED_MAX connections, the standby answers by itself. If the ow
 closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

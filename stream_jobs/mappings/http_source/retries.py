@@ -18,8 +18,6 @@ Limits: a mapping remembers its last LINES_MAX lines of at most WRITES_MAX attem
 compared by 64-bit hashes, so with a full memory one line in 10^14 is mistaken for a retry.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from itertools import repeat

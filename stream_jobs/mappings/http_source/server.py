@@ -5,8 +5,6 @@ Limits: beyond KEPT_CONNECTIONS_MAX, a connection is closed after its response. 
 does not complete the head of its next request within IDLE_S.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

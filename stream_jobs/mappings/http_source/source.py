@@ -7,8 +7,6 @@ A client waits for its answer, so its rows are flushed at once. Rows that arrive
 Limits: a mapping's turn ends after about TURN_BYTES or TURN_S, so that a large request does not hold up the others.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import logging

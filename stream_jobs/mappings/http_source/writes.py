@@ -4,8 +4,6 @@ Limits: bodies take at most `bytes_max` from their first byte until their rows a
 may still use RESERVED_BYTES, so that one sender's flood does not lock out the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from array import array
 from collections import deque

@@ -10,8 +10,6 @@ A batch's numbers are the id of its producer session (the epoch) and its sequenc
 A plan takes a few bytes for each stream in the chunk.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ Such a chunk's batches must be rebuilt exactly, because some of them may be in t
 Limits: this covers the strings of readings, and not columns, Sparkplug's floats or a preset's changed defaults.
 """
 
-from __future__ import annotations
-
 import re
 
 from edgewater.protocol.reading_values import looks_like_id

@@ -16,8 +16,6 @@ Limits: one chunk of at most RECORDS_MAX records and about CHUNK_BYTES_MAX is pr
 thread exits within `stop_timeout_s` plus the timeouts of one call to the source and one to the log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Run the mappings of Kafka topics, each with a reader that has its own thread and its own log writer."""
 
-from __future__ import annotations
-
 from edgewater.status.ingest import MappingEntry, MappingStatus
 from stream_jobs.mappings.definition.rules import Mapping
 from stream_jobs.mappings.message_handler import MappingMessageHandler

@@ -9,8 +9,6 @@ chunk thus builds the same batches.
 Limits: the earlier record is noticed if it is at most BLOCK_RECORDS offsets back. A delay stays within the millisecond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from stream_jobs.kafka_client import TopicRecord

@@ -6,5 +6,3 @@ lost, merged or implausible. A wrong guess therefore shows up whatever the paylo
 `device_checks.py` asks about each device that the samples do not establish, and `clocks.py` about each wrong clock.
 A recognized system needs no guess: `sorted_topics.py` finds its topics, and `system_drafts.py` gives it one mapping.
 """
-
-from __future__ import annotations

@@ -3,8 +3,6 @@
 The checks look only at what the real decoder does. The answers that they suggest are not yet verified.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Compare the times in live messages with their arrival. Retained and recorded messages may have any age."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Map
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ Evidence is several names at one level with the same readings, a field that conf
 without a rival. The answers are not yet verified.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Every level that a draft's filter leaves open is part of the device's or the rea
 sampled cannot merge either. The exception is a device that a field names, which may be heard through several topics.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import defaultdict

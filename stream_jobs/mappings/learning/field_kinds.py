@@ -1,7 +1,5 @@
 """Guess from its name and value what a field is: a measurement, an identifier, a time, or encoded data."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any

@@ -4,8 +4,6 @@ Guarantees: every sampled topic is shown with its rows or listed as skipped, wit
 message is used or listed as left out. Doubts are written above their mapping; `learning/` finds them.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import defaultdict

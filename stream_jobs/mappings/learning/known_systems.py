@@ -1,7 +1,5 @@
 """Recognize the systems that have a preset, by their topics and the structure of their payloads."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile

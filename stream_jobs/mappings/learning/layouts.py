@@ -1,7 +1,5 @@
 """Guess which fields of a set of records are the time, the device, the name and the value."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import defaultdict

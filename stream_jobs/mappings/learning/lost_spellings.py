@@ -1,7 +1,5 @@
 """Name the texts of traced samples that are stored as numbers which are written differently."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from edgewater.errors import quote_value

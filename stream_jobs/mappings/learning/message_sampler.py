@@ -3,8 +3,6 @@
 Limits: up to MESSAGES_PER_TOPIC_MAX messages of up to TOPICS_MAX topics, and the first FILE_BYTES_MAX of a file.
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Find the times, zones, scales and device numbers that a mapping takes for readings or for parts of their names."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Check that the times and the stored values of traced samples are plausible."""
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from collections import defaultdict

@@ -4,8 +4,6 @@ A message is `topic payload`, as `-v` and `-F '%t %x'` print it, or a JSON objec
 Topics may contain spaces and payloads line breaks, so the borders follow from what parses as JSON or line protocol.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -75,7 +73,7 @@ def _parse_object(line: bytes, place: str) -> tuple[bytes, bytes]:
         topic = entry["topic"]
         payload = entry["payload"]
         return str(topic).encode(), (payload if isinstance(payload, str) else json.dumps(payload)).encode()
-    except (ValueError, KeyError, RecursionError):
+    except ValueError, KeyError, RecursionError:
         raise SettingsError(f'{place}: expected an object with "topic" and "payload"') from None
 
 
@@ -105,7 +103,7 @@ def _is_strict_json(text: bytes) -> bool:
 def _is_json(text: bytes) -> bool:
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

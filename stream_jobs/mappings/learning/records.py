@@ -1,7 +1,5 @@
 """Find the records in payloads: the payload itself, the elements of its lists, and the members of keyed objects."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Correct drafts by what the real decoder makes of their samples, and keep only the answers that work."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Sampled messages, the values in them, and what there is to say about a mapping for them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Literal, NamedTuple
 

@@ -4,8 +4,6 @@ A device is recognized by a topic from which a preset makes rows. The other topi
 belong to that system too, so nothing is inferred for them. A topic of the same shape from another sender does not.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import defaultdict

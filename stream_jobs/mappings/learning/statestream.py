@@ -1,7 +1,5 @@
 """Recognize Home Assistant's MQTT Statestream, whose topics BASE/DOMAIN/ENTITY/state have the shape of ESPHome's."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Map
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Draft one mapping for each recognized system. It covers switchings and availability, and reads each value once."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 

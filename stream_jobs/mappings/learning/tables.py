@@ -1,7 +1,5 @@
 """Write the keys of a proposed mapping as TOML, and parse them as the service will."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from stream_jobs.mappings.definition.config import parse_mappings

@@ -1,7 +1,5 @@
 """Recognize times in payloads, and choose the field that says when the values were measured."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping as Map
 from collections.abc import Sequence

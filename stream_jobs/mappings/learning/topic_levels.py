@@ -1,7 +1,5 @@
 """Guess which levels of a topic name the device and the reading, and build filters for groups of topics."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import defaultdict

@@ -5,8 +5,6 @@ This needs no knowledge of the mapping, so it also sees what a preset's code dro
 Limits: tracing takes time quadratic in a payload's values. A tracer stops after WORK_MAX such steps.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

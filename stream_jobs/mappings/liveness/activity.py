@@ -1,7 +1,5 @@
 """Collect which devices a mapping has heard, and pass that on to the presence tracker. No I/O."""
 
-from __future__ import annotations
-
 import operator
 from collections import Counter
 from collections.abc import Sequence

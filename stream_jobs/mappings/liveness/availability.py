@@ -1,7 +1,5 @@
 """Recognize the messages in which a broker or a gateway says whether a device is online. No I/O."""
 
-from __future__ import annotations
-
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.payloads import parse_payload
 

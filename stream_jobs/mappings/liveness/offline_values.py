@@ -3,8 +3,6 @@
 Guarantees: only readings that the device has sent are ended, and the end is later than the value that it ends.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

@@ -8,8 +8,6 @@ Guarantees: what `save()` has written survives `kill -9`. Later values and their
 Limits: at most READINGS_MAX readings are kept, of the devices that have sent most recently.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping

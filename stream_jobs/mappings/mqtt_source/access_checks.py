@@ -7,8 +7,6 @@ Limits: only a service whose login appears in the generated rules asks. Rules fr
 a mapping without any message only gets a note.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import select

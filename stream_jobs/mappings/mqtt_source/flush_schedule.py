@@ -18,8 +18,6 @@ Limits: a window of fewer than WINDOW_MESSAGES_MIN is not recognized. Learning a
 under 1 % of the time. That many messages at once look like a full window, so each such burst is flushed.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

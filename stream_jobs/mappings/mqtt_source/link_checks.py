@@ -4,8 +4,6 @@ A standby must not use a mapping's session, and the owner does not read from it 
 probe at the broker: a connection with a clean session, no subscription and a short keepalive.
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections import deque

@@ -10,8 +10,6 @@ before it is acknowledged.
 Limits: there are 65,535 packet ids. The broker has its own, lower limit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ MQTT 3.1.1 cannot refuse a message, so brokers such as AWS IoT Core disconnect i
 aliases of all nodes, and would cause the next request.
 """
 
-from __future__ import annotations
-
 PROOF_S = 30.0
 """A request is known to do no harm if its connection lasts this much longer."""
 DISCONNECTS_MAX = 2

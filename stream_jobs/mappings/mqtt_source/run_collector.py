@@ -7,8 +7,6 @@ Guarantees: however messages are divided into runs, they give the same rows in e
 letters and the same acknowledgements. Different devices' messages may swap places.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ Limits: a topic that has values in only some messages is listed until the next o
 such topics are not listed again.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -10,8 +10,6 @@ Limits: the wait ends after WAIT_S. Rows that are stored within _LATE_S count as
 which rows were late are kept in memory, and only the last _PERIODS_MAX.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -7,8 +7,6 @@ Guarantees: a record is durable when its call returns. A write never touches a p
 Limits: a chain of up to RESERVED_BYTES needs no free space, unless the file system copies on write.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import struct
@@ -118,7 +116,7 @@ def _read_file(path: Path) -> _FileContent:
         with path.open("rb") as file:
             os.fsync(file.fileno())  # A killed process may not have synced its last record.
             data = file.read()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return _FileContent()
     except OSError as error:
         return _FileContent(damage=f"cannot be read ({error.strerror})")

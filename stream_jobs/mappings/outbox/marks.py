@@ -6,8 +6,6 @@ Limits: a mark stays while a journal's file has its start id. Of the others, at 
 SPARE_MARKS are kept.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Collection

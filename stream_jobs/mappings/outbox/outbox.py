@@ -9,8 +9,6 @@ is damaged or cannot be written, or the log was replaced, that is reported, and 
 Limits: the entries of a chain take about twice the bytes of the unconfirmed ones at most.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

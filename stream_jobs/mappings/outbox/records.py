@@ -1,7 +1,5 @@
 """Convert between the log writer's entries and the bodies of the outbox's records. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Notice where the election may have mistaken a standby for another site, or another site for a standby. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

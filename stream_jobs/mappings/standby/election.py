@@ -7,8 +7,6 @@ Services load a saved file at different times. Claims therefore compete if they 
 names from before a rename. Mappings that read different sources are independent, whatever their names.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Guarantees: a service that the group refuses, or does not admit within JOIN_TIME
 `problem`. It then runs all its mappings, so that a lone service does not depend on the group.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Time the failures of the links that a mapping service needs: its brokers, the log, its loop and the project."""
 
-from __future__ import annotations
-
 import time
 
 from stream_jobs.cluster.digests import ELECTED_MAPPINGS, PROJECT_LINK, measure_project_link

@@ -13,8 +13,6 @@ prove that another site has the same source. The hosts of a cluster also elect t
 which sender has each device's name (`shared_owners.py`).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

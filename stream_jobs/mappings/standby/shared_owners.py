@@ -4,8 +4,6 @@ Limits: each change makes the group rebalance, so there is at most one in INTERV
 record, so only SHARED_MAX owners are told: first those of the names that two senders want, and then the oldest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

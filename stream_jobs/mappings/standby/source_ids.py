@@ -8,8 +8,6 @@ Guarantees: a token enters an id only through scrypt, because every reader of th
 Limits: at most _TOKENS_MAX tokens of a mapping count. Each new one takes the main loop up to 0.1 s.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

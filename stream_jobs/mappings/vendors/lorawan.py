@@ -4,8 +4,6 @@ The values of an uplink are what the server's payload formatter has decoded, and
 acknowledgements and the like give no records.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ The base name gives the device, and the name gives the reading. Without a base n
 both. A record's sum is the reading NAME.sum.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

@@ -4,8 +4,6 @@ A message has the press in a field whose name is the same for all buttons. These
 which the button is part of the name.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from stream_jobs.mappings.decoding.items import Item

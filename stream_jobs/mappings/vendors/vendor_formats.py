@@ -4,8 +4,6 @@ A message that is known to have no values, such as a command, gives no records. 
 DecodeError, so that it is kept as a dead letter.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from edgewater.errors import DecodeError, quote_value

@@ -1,7 +1,5 @@
 """The device, time and values that a preset finds in a payload. The mapping's keys are applied afterwards. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping as Map
 from types import MappingProxyType
 from typing import Any

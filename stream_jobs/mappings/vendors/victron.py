@@ -1,7 +1,5 @@
 """Schedule the keep-alives without which a Victron GX device stops publishing after 60 seconds. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _INTERVAL_S = 25.0

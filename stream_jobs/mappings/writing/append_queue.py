@@ -1,7 +1,5 @@
 """Keep the entries for the message log in order, from when they are queued until they are durable. No I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import NamedTuple

@@ -4,8 +4,6 @@ There are two proofs (see `shard_placement.py`). Either its offset directly foll
 shard tables that started after the acknowledgement shows that its shard has not moved.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container
 

@@ -4,8 +4,6 @@ Limits: `add()` and `add_uniform()` report when a batch is full. The item that f
 format's limit, because an item has at most ITEM_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import itertools
 import operator
 import struct

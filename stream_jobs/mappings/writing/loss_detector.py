@@ -1,7 +1,5 @@
 """Notice at a new connection that the message log has lost records which it had acknowledged."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from edgewater.errors import RetryError

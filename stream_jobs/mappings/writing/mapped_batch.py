@@ -1,7 +1,5 @@
 """A batch of a mapping's rows on its way to the message log. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

@@ -10,8 +10,6 @@ to that partition, so each partition gets a producer name that hashes to one of 
 Limits: one name per partition, and a cache for DEVICE_CACHE_SIZE devices.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 

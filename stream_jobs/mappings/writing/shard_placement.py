@@ -14,8 +14,6 @@ Limits: a partition's deduplication state is in memory only while a shard is awa
 timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 

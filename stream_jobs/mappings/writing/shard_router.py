@@ -1,7 +1,5 @@
 """Choose the partition for each entry, and hold back the entries of a shard that is moving. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from edgewater.protocol.dead_letter_records import partition_for

@@ -3,8 +3,6 @@
 Limits: only one poll runs at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any

@@ -1,7 +1,5 @@
 """Report a member of a consumer group that does no work because its assignment does not complete."""
 
-from __future__ import annotations
-
 from edgewater.text.units import format_duration
 
 REPORTED_AFTER_S = 30.0

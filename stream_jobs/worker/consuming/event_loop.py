@@ -1,7 +1,5 @@
 """Run an event loop that has Faust in it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar

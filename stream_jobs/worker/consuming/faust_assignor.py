@@ -3,8 +3,6 @@
 Faust's metadata is a JSON object, and its assignment a compressed one. Each gets further keys, which Faust ignores.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from typing import Any

@@ -20,8 +20,6 @@ Limits: in addition to the worker's buffer, memory holds the current fetch and t
 FETCH_BYTES_MAX per partition. `close` returns within its timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -413,7 +411,7 @@ class FaustSource(_GroupMember):
         """Return the partition's last known end offset, or None if it is unknown."""
         try:
             highwater = self._app.consumer.highwater(TP(LOG_BATCHES, partition))
-        except (KafkaError, faust.exceptions.FaustError, AssertionError):
+        except KafkaError, faust.exceptions.FaustError, AssertionError:
             return None  # The partition is not currently assigned.
         return None if highwater is None else int(highwater)
 

@@ -4,8 +4,6 @@ The worker resumes from the lake, so these offsets serve only tools that display
 which an old offset is safe. Each commit costs the log a sync.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

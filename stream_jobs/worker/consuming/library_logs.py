@@ -1,7 +1,5 @@
 """Shorten and rate-limit the errors that Faust, aiokafka and other libraries log while the message log restarts."""
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -1,7 +1,5 @@
 """Connect to the message log with a worker's settings."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Limits: a seek that has no effect is repeated once a second. After SEEKS_MAX att
 the log, which the caller checks with a separate client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Protocol
 

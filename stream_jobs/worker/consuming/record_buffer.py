@@ -9,8 +9,6 @@ Limits: the buffer holds `bytes_max` of messages, including the micro-batch in p
 must `wait_for_capacity()` before it offers another record, so the limit can be exceeded by one message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from enum import Enum

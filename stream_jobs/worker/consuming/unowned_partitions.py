@@ -10,8 +10,6 @@ Limits: the group is queried once per `interval_s`, and only while this worker h
 responses must agree.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The interface through which the worker reads its positions from the lake, and commits to it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Protocol
 

@@ -6,8 +6,6 @@ Guarantees: a gap of unknown extent is committed before any later record is writ
 keeps restarts and other workers from recording it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ log was checked, because the log cannot be truncated without breaking its connec
 log client that the micro-batch thread uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Build the updates that store the partitions' offsets and deduplication states in a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

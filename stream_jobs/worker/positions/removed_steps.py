@@ -4,8 +4,6 @@ The job keeps its position. Its coverage gets no outputs and an open gap, as `st
 that still has other steps. A step that returns therefore gets each row once, or reports the rows that it has missed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import closing

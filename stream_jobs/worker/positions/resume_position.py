@@ -11,8 +11,6 @@ A log that is truncated under a running worker may have grown past the position 
 these checks after every restart of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

@@ -17,8 +17,6 @@ Guarantees: a wait ends in one of three cases:
 A position in a log that has since been truncated does not ready_count, because its worker rereads that partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 

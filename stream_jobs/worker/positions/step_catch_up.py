@@ -7,8 +7,6 @@ Guarantees: a change of the coverage is committed together with the job's positi
 So each record is processed exactly once, and whatever fences the job also fences its catching up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

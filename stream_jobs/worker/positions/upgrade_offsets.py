@@ -13,8 +13,6 @@ Limits: the default job looks at the other jobs when it takes up a partition. It
 that, so no named job may be upgraded later than the default job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Guarantees: a step is stored once, whenever the worker is killed. No other row waits or changes.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ dates a row, and the default worker continues from the file `run/clock-steps` (d
 Limits: the last STEPS_MAX steps are kept. If the machine reboots before its clock is set, the error cannot be known.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

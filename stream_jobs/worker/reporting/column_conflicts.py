@@ -1,7 +1,5 @@
 """Say under which name a job has a reading, if the job keeps other values in that reading's column of `wide`."""
 
-from __future__ import annotations
-
 from edgewater.errors import quote_value
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.notices import Notice

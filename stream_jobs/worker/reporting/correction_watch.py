@@ -4,8 +4,6 @@ Limits: a correction is watched for WATCH_AGE_MAX. Rows are counted only after t
 hundredth of the time.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from edgewater.protocol.streams import READINGS, READINGS_TEXT

@@ -5,8 +5,6 @@ Guarantees: the table is read only after it has changed, and for at most a tenth
 Limits: ages are rounded down to whole hours. Only the NOTICES_MAX jobs and mappings with the newest letters are listed.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

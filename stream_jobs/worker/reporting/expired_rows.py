@@ -6,8 +6,6 @@ them.
 Limits: alerts stop after ALERTED_DEVICES_MAX devices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import pyarrow as pa

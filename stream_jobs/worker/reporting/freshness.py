@@ -6,8 +6,6 @@ Limits: about 1,000 evenly spaced rows of each transaction are sampled. The wind
 transactions and WINDOW_S seconds.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any

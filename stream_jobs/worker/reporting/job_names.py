@@ -1,7 +1,5 @@
 """List the tables, streams and readings that a worker's settings and its job name (see `lake.names`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

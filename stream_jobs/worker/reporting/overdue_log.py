@@ -1,7 +1,5 @@
 """Describe what keeps records in the message log far beyond `log_retention_s`, and how to release them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

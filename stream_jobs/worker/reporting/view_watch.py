@@ -8,8 +8,6 @@ streams hide a view or have one of our own tables, and which rows have missed a 
 Limits: a view is bound to the columns of its inputs but not run, so an error that only some values cause is not found.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Mapping

@@ -12,8 +12,6 @@ caller verifies the checksums of every message.
 Limits: only bodies of up to BODY_BYTES_MAX are matched, and at most LAYOUTS_MAX are examined for their layout.
 """
 
-from __future__ import annotations
-
 import struct
 from itertools import pairwise
 from typing import Generic, TypeVar

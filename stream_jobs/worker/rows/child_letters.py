@@ -4,8 +4,6 @@ A letter is a batch with the gateway's header and one child's rows. Rows that na
 body cannot be read, stay under the gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from edgewater.errors import DecodeError

@@ -5,8 +5,6 @@ Guarantees: the rows are committed in the same transaction as the offsets, so ea
 Limits: a dead letter holds its complete message (at most LOG_RECORD_BYTES_MAX) and a reason of bounded length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

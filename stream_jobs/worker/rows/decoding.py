@@ -13,8 +13,6 @@ payload is stored with the reason. A gap record counts only the seqs that were n
 Limits: the records and their decompressed bodies are held in memory. A reason has at most 1,000 characters.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

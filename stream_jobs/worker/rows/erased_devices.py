@@ -7,8 +7,6 @@ Limits: a record is compared with a tombstone by the log's append time, so the c
 machine that erased the device must agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

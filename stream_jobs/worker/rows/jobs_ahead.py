@@ -1,7 +1,5 @@
 """Make dead letters of the batches that named jobs skipped before an upgrade (see `positions/upgrade_offsets.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from edgewater.protocol.child_batches import is_child_batch

@@ -7,8 +7,6 @@ The micro-batches of any job are also limited in messages, for a while after one
 Limits: a record is never split, so a micro-batch takes at least as long as the steps need for one batch of a device.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Mapping

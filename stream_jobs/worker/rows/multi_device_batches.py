@@ -3,8 +3,6 @@
 This is needed only when a step fails for such a batch, so that only the failing device's rows become a dead letter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

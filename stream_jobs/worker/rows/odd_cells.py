@@ -6,8 +6,6 @@ Limits: a warning ends WARNING_S after the last such value, or when the worker r
 used siblings are remembered, each with DEVICES_MAX devices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

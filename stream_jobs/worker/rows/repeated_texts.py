@@ -5,8 +5,6 @@ The size of a message does not bound that: one entry of 64 KiB and a byte for ea
 Limits: a batch whose texts grow by less than _GROWTH_MAX counts as 0, because the limits on messages cover it.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections import Counter

@@ -10,8 +10,6 @@ commit. A worker that commits from a stale position gets FencedError.
 Limits: the backoff grows from RETRY_FIRST_S to RETRY_MAX_S. The caller can abort the retries at any time.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar

@@ -5,8 +5,6 @@ LOW_TRAFFIC_BYTES is buffered, micro-batches are further apart (see `WorkerSetti
 that may start or end an alarm then waits at most half an interval (see `threshold_watch.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

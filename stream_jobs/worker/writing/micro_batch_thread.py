@@ -1,7 +1,5 @@
 """Run the worker's blocking calls in one thread, in order, and report that thread's heartbeat."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ Limits: a micro-batch with LOW_TRAFFIC_BYTES of messages or more is committed im
 size of uncommitted rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from edgewater.limits import KIB

@@ -5,8 +5,6 @@ Guarantees: a transaction that was committed but not published is published by t
 Limits: `submit()` waits for the previous attempt, so the thread has at most one task.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -8,8 +8,6 @@ Guarantees: this only affects when a micro-batch starts. The alarm service evalu
 Limits: the last value of at most SERIES_MAX series is remembered.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from bisect import bisect_left, bisect_right
@@ -127,7 +125,7 @@ class ThresholdWatch:
                 devices = decode_column_values(columns[DEVICE])
             else:
                 devices = [header.device] * header.rows
-        except (DecodeError, LookupError, UnicodeDecodeError):
+        except DecodeError, LookupError, UnicodeDecodeError:
             return  # The micro-batch stores this record as a dead letter, with the reason.
 
         for names, values in watched:

@@ -1,7 +1,5 @@
 """The controller's stores of released versions remain readable. `write_v1` wrote v1.sql when the format was frozen."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

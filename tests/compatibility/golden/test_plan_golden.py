@@ -5,8 +5,6 @@ queries of the model test in tests/property/derived, and queries whose words loo
 Never record an existing line again.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Spools of released versions remain readable. `write_v1` wrote v1.sqlite when the format was frozen."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Version 1 of the records in `edgewater.status` stays readable, since services are upgraded one by one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.protocol.health_reports import make_report

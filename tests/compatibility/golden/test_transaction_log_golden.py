@@ -1,7 +1,5 @@
 """A lake of golden files remains readable, and any document of a newer version in it is rejected."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fixtures that run each conformance test twice: against the embedded log and against Apache Kafka."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ It uses Faust's at_least_once, so records with uncommitted offsets are counted a
 memory, and recovery reads the changelog from its start.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

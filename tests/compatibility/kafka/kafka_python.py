@@ -1,7 +1,5 @@
 """Helpers for the conformance tests that use kafka-python's clients."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

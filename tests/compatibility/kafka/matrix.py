@@ -12,8 +12,6 @@ Tests declare their rows like this:
 `python -m tests.compatibility.kafka.matrix` prints the table for clients.md.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable
 from dataclasses import dataclass

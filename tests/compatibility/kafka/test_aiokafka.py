@@ -1,7 +1,5 @@
 """Test aiokafka on both logs as Faust uses it: an idempotent producer, consumer groups and seeks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Apache Kafka's cleaner normally sleeps 15 s between runs. Here it runs five times a second.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

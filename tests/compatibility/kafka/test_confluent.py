@@ -1,7 +1,5 @@
 """Test the admin client, idempotent producer and consumer groups of librdkafka (confluent-kafka) on both logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test librdkafka's groups on both logs: cooperative and static members, the new group protocol, and group admin."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

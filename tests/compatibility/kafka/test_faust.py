@@ -6,8 +6,6 @@ Faust runs without standby replicas. With them, a worker that takes over a stand
 changelog records that it has already read (Faust 0.15.3 on Apache Kafka).
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

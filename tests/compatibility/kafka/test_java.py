@@ -1,7 +1,5 @@
 """Run two Java client programs against both logs, and compare the outcomes that they print."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test that kafka-python's admin client, producer, consumer and groups behave the same on both logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 

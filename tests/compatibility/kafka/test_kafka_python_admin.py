@@ -1,7 +1,5 @@
 """Test kafka-python's admin client on both logs: settings, partitions, the cluster, groups and their offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test kafka-python's consumer groups on both logs: rebalances, static and cooperative members, and offset resets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 

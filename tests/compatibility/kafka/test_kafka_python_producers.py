@@ -1,7 +1,5 @@
 """Test kafka-python's producer on both logs: acks, restarts, unusual records and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test that the table in clients.md matches what the conformance tests declare."""
 
-from __future__ import annotations
-
 import inspect
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 All clients of one log run concurrently in separate processes, because they mostly wait.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Test which API versions both logs advertise, and how they handle an unsupported version."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from pathlib import Path

@@ -6,8 +6,6 @@ It takes about ten minutes and needs a C compiler. The release runs with its clo
 are therefore old from the start, and a test that only passes on fresh data fails at once instead of years later.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

@@ -4,8 +4,6 @@ A probe returns an outcome for each of its cases. Outcomes hold what a user woul
 that are left, and never the wording of a message. `test_behaviour.py` compares them between versions.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Process one chunk of a Kafka mapping without a cluster or a log. 0.9.0's code runs this file too."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

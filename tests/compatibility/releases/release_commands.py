@@ -3,8 +3,6 @@
 These scripts use only what the release documents, and nothing of tests.support, which needs today's code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

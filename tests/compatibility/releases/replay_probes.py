@@ -1,7 +1,5 @@
 """Replay dead letters with one version of Edgewater, and count what is stored afterwards. See `behaviour_probes.py`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyarrow as pa

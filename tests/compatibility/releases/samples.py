@@ -1,7 +1,5 @@
 """Unpack the samples of a release, and query their lakes."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 from typing import Any

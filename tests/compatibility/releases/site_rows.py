@@ -1,7 +1,5 @@
 """Decode messages with all mappings of a site. As a program, it does so with a release's code, from JSON to JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test that open alarms and unsent messages of a release continue. `write_alarm_sample.py` lists them."""
 
-from __future__ import annotations
-
 import email
 import email.policy
 import json

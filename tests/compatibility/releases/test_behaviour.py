@@ -4,8 +4,6 @@ Every difference is in INTENDED, and the changelog tells users of it. When you c
 a case to `behaviour_probes.py` and a row here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

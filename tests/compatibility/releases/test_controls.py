@@ -1,7 +1,5 @@
 """A release's controls continue, and its panels Controls, Map and Table show. See `write_controls_sample.py`."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

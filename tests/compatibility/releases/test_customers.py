@@ -1,7 +1,5 @@
 """A release's journal, stored step, zone, kinds and limited viewer remain. See `write_customers_sample.py`."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 

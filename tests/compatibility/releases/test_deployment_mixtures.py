@@ -1,7 +1,5 @@
 """Test that deployments and their secrets pass between today's code and a release's, over the network and on disk."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test that a release's controller and devices continue. `write_deployment_sample.py` describes the sample."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.compatibility.releases.add_release import SECOND_DAY, build_shifted_clock

@@ -1,7 +1,5 @@
 """Test that a release's frozen results and dashboards remain. `write_derived_sample.py` describes the sample."""
 
-from __future__ import annotations
-
 import re
 
 import httpx2

@@ -3,8 +3,6 @@
 `write_documented_names.py` collected them into the release's folder.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib

@@ -1,7 +1,5 @@
 """Test that a release's children, arrays, bytes and functions' state remain. See `write_gateway_sample.py`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A release's hosts stay in their cluster, and agree with today's on the project. See `write_hosts_sample.py`."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Files keep the encoding and the values that 0.9.0 has given them. That release's own code makes the first import."""
 
-from __future__ import annotations
-
 import io
 import math
 import os

@@ -1,7 +1,5 @@
 """Test that a release's import store remains usable. `write_import_sample.py` describes the sample."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test the migration of a release's jobs without services: their tables continue."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A chunk that 0.9.0 had in flight gets the same batches and numbers again, so deduplication drops those in the log."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """A release's retained message, correction, declared meter and job panel remain. See `write_meters_sample.py`."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

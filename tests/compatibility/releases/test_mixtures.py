@@ -7,8 +7,6 @@ When a format's version is raised, an old process must stop on data from a new o
 test here that starts the old process on such data.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Test that children, arrays and bytes wait at the workers of ce631682, and reach each job once after the upgrade."""
 
-from __future__ import annotations
-
 import itertools
 from array import array
 from contextlib import ExitStack

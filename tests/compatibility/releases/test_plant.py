@@ -6,8 +6,6 @@
     2025-01-16 (uncommitted rows)   boiler-1: 91, 93       boiler-3: 82
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Each preset gives the rows that it gave in the latest release, also with keys that adjust it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Test that a release's project and its records of damage and time remain. See `write_project_sample.py`."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

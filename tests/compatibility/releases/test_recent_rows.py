@@ -1,7 +1,5 @@
 """An agent changes between the latest release and the current code while its recent file has rows."""
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """A release's refused rows, `set_for` and offline control continue. See `write_refusals_sample.py`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

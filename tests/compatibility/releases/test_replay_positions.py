@@ -1,7 +1,5 @@
 """Test that a replay continues from the position that a release left in its spool."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

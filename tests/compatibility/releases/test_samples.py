@@ -3,8 +3,6 @@
 Each folder next to this file is a release. `write_basic_samples.py` describes its samples.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """Run pages of the latest release's manual, as they were written, with today's code."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

@@ -1,7 +1,5 @@
 """The status files that the latest release wrote show today as its own `status --json` showed them."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import PurePosixPath

@@ -1,7 +1,5 @@
 """Dead letters that a stateful step of an earlier release has stored can be shown and replayed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that the states which a release has stored for `key=` steps continue."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

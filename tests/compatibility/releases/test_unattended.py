@@ -1,7 +1,5 @@
 """A release's outbox, journal, last good versions and repeated call remain. See `write_unattended_sample.py`."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test upgrading a device that a release installed to the current code, and back again."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Test the error for a checkout that cannot build the released wheels."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -11,8 +11,6 @@ notifies `pager`, which has two files, and `shift`, which has two mail addresses
        level low    threshold   pending: one reading is below the limit, and the rule has `for = "10m"`
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -9,8 +9,6 @@ certificates   a CA, a device and a service
 expected.json  the expected query results and counts
 """
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

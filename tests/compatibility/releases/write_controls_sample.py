@@ -10,8 +10,6 @@
 A person has also switched on `lamp` for good and `heater` for two hours, and has given the function `valve` a number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 then paused, so that a third meter's messages are acknowledged by the broker and exist only in its journal.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path

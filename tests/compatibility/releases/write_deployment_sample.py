@@ -8,8 +8,6 @@
 The function writes its code and configuration to a file, so that nothing else has to run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -8,8 +8,6 @@ on each of the 100 days before 2025-01-15. Readings are kept for 30 days.
     climate   a stored query of `wide`                gaps      a stored query with `lag`
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

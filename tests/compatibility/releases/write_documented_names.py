@@ -11,8 +11,6 @@ the packages' own docstrings, templates and help.
     routes.txt       the paths of the console and the gateway
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

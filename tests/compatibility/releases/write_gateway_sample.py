@@ -5,8 +5,6 @@ reports one row for each of two cameras. The rows of call 1 are in the lake and 
 in the spool. The table `machines` was dropped, and then created again with another type.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -9,8 +9,6 @@ folder.
     sync.json       the last request of host b, and the CA's response
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -7,8 +7,6 @@
     3  wrong.csv    day 5: 99.5; this import is undone
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.compatibility.releases.release_commands import edgewater, keep_only, running, wait_for_rows

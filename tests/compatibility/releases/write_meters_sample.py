@@ -4,8 +4,6 @@
 also replaced by one that began at 3 kWh, which only its declaration keeps from being billed.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

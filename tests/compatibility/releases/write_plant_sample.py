@@ -13,8 +13,6 @@ Later releases apply deletes to results, and their sample `derived` covers resul
     console users   one of each role
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -3,8 +3,6 @@
 `add_release.py` runs this with the release's code.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

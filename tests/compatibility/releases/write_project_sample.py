@@ -9,8 +9,6 @@ once. The first call reports a number, and the others a text in the same column.
    damaged and reported, but not repaired.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

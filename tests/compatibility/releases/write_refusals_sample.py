@@ -4,8 +4,6 @@
 The alarm "tank low" has switched `pump` on, which it may do for two hours. The plug `lamp` has sent its last will.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

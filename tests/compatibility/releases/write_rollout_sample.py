@@ -4,8 +4,6 @@
 devices were off, revision 2 set limit=71 for pump-1, and revision 3 set limit=72 for pump-2.
 """
 
-from __future__ import annotations
-
 from tests.compatibility.releases.release_commands import edgewater, running, until
 from tests.compatibility.releases.write_deployment_sample import (
     create_server,

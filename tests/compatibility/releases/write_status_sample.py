@@ -4,8 +4,6 @@ The stack has a function that works and one that fails, a job whose step fails, 
 also run a stored query, a stateful step, an open alarm whose receiver fails, and afterwards a controller.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

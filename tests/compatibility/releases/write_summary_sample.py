@@ -9,8 +9,6 @@
     boiler   10:00              10:00         21
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

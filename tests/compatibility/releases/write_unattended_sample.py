@@ -4,8 +4,6 @@
 meter's last message is in the lake, but still waits in the broker's journal. Only the outbox shows that it is stored.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the benchmarks' simulated devices, statistics and correctness checks."""
 
-from __future__ import annotations
-
 import math
 import os
 

@@ -1,7 +1,5 @@
 """Tests for the client that publishes the benchmarks' bursts, against a scripted broker."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Test the probe that tells a stuck agent from an outage, against the embedded broker."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

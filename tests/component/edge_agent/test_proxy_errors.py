@@ -1,7 +1,5 @@
 """What the CA's client and the MQTT connection report if a real proxy does not let them through."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socketserver

@@ -1,7 +1,5 @@
 """Which spool a start gets on a real small file system, and what comes along from memory."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Imports when a user's file, such as `lake.py`, has the name of one of Edgewater's packages."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for the supervisor, with one-line child programs: readiness, restarts, fatal failures and shutdown order."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Test that the console's server closes the connections that do not sign in, and only those."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import socket

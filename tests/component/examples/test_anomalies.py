@@ -1,7 +1,5 @@
 """Tests for examples/anomalies.py, written as its author would write them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

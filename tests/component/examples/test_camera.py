@@ -1,7 +1,5 @@
 """Tests for examples/camera.py, with a camera on loopback and an ONNX model that names a picture's main colour."""
 
-from __future__ import annotations
-
 import io
 import random
 import re

@@ -1,7 +1,5 @@
 """Tests for examples/machines.py, written as its author would write them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for examples/query_lake.py."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for examples/vibration.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.testing import FunctionKit

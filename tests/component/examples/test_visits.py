@@ -1,7 +1,5 @@
 """Tests for examples/visits.py, written as its author would write them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

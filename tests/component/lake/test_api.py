@@ -1,7 +1,5 @@
 """Tests of `Lake` and `Commits`: multi-table transactions, consumer positions, snapshots and log checkpoints."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

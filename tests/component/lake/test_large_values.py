@@ -1,7 +1,5 @@
 """Columns of arrays and bytes in the lake: storage, maintenance, other readers, exports and jobs."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

@@ -4,8 +4,6 @@ This carries `tests/property/test_odd_batches.py` on to the broker, the steps, t
 the values, the times and sizes of the faults, which rows are committed at once, and when the worker restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

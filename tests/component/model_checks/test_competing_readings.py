@@ -3,8 +3,6 @@
 The oracle's `wide` always has `heat` and `power`, with the readings of exactly these names. Views are compared too.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

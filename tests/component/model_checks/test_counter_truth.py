@@ -1,7 +1,5 @@
 """Compare `counter_increase` with what simulated meters have really counted."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

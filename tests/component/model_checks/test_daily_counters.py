@@ -1,7 +1,5 @@
 """Compare `counter_increase(restarts := 'daily')` with what simulated daily counters have really counted."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import defaultdict

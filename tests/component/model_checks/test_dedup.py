@@ -1,7 +1,5 @@
 """Property tests for the deduplicator: each batch is accepted once, however records are duplicated or reordered."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

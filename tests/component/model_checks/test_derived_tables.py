@@ -1,7 +1,5 @@
 """Run the model test for a few seeds in CI and for many in `make test-all`, and check that it can fail."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Stored jobs and the energy recipe as printed must give what simulated meters have used, also with retention."""
 
-from __future__ import annotations
-
 import random
 import runpy
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Compaction's merge against plain Python, on random files and with limits so small that every path is taken."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

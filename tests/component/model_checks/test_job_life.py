@@ -1,7 +1,5 @@
 """Run the model of a job's life, and check that it notices a rerun or a save that is judged wrongly, late or never."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.property.derived.job_life import JobLifeModel

@@ -1,7 +1,5 @@
 """Compare stateful job steps over a lake with a simple model that processes every row once, in time order."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from collections import defaultdict

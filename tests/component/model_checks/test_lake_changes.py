@@ -5,8 +5,6 @@ another's block. The outer transaction then works on the rows from when it began
 its files first. In that case it works on the rows that the inner one left.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections import Counter
 from collections.abc import Callable

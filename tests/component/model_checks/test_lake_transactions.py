@@ -4,8 +4,6 @@ Only the storage and the tables' Delta logs are in-memory fakes. Another actor m
 step of one actor can happen between any two steps of another.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compare `counter_increase(..., restarts := 'never')` with what lifetime totals have really counted."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Queries, stored jobs and the OEE recipe must give the times that simulated machines really spent in each state."""
 
-from __future__ import annotations
-
 import random
 import runpy
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Property tests for mappings: every message gives rows that survive the wire format, or a reason for rejecting it."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Compare query results with plain DuckDB over the same rows, in any file layout. See `tests.support.oracle`."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The job of docs/recipes/rentals.md must give each rental the hours that its machine ran during it."""
 
-from __future__ import annotations
-
 import io
 import json
 import runpy

@@ -1,7 +1,5 @@
 """Compare `resample`, `time_weighted_avg` and `counter_increase` with pandas, which works second by second here."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 

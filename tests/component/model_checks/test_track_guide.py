@@ -1,7 +1,5 @@
 """The job of docs/jobs.md must give the known distances between places, however the fixes arrive."""
 
-from __future__ import annotations
-
 import tomllib
 from datetime import UTC, datetime, timedelta
 

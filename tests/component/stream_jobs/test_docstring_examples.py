@@ -1,7 +1,5 @@
 """Run the examples in the docstrings of `Job` and `JobKit`."""
 
-from __future__ import annotations
-
 import doctest
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """A worker publishes its last commits and releases the lease, also if its engine writes last."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """Test that a process forked by the support code behaves like one that is executed."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

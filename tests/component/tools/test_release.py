@@ -1,7 +1,5 @@
 """The checks of a release's tag and page. `make rehearse-release` tests the packages themselves."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.repository.sources import ROOT

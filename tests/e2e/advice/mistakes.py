@@ -3,8 +3,6 @@
 Senders number their messages. The truth is computed from those numbers, and never read from the product.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64encode

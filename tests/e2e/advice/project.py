@@ -1,7 +1,5 @@
 """A project folder under `edgewater up`, with the senders, the receiving server and the terminal of its user."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The mistakes share one `up`, and go through each phase side by side. One that fa
 each has a result of its own.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager, suppress
 

@@ -2,8 +2,6 @@
 whichever process is killed.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Test the agent against a broker with low limits on message size and in-flight messages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.protocol.batch_to_rows import decode_column_values

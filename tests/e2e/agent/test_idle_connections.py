@@ -1,7 +1,5 @@
 """A real agent behind a NAT or a proxy that forgets idle connections. All times are seconds instead of minutes."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Real agents with `send_interval_s` or `--once`, and what the last report of an agent says."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

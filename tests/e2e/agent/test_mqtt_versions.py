@@ -1,7 +1,5 @@
 """Test the agent's, bridge's and mapping's connections with MQTT 3.1.1 and 5 against real brokers."""
 
-from __future__ import annotations
-
 import queue
 import shutil
 import ssl

@@ -1,7 +1,5 @@
 """A device that reaches a single port of the server, directly or only through an HTTP proxy with a login."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

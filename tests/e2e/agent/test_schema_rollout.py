@@ -4,8 +4,6 @@ Some devices send new columns and wider types while others still run the old ver
 in sibling columns, and the worker warns of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 These runs mostly wait, so each test runs its devices side by side. tests/simulation/flow covers many more links.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Run an agent on a small file system that becomes full or read-only, and then works again."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from collections.abc import Iterator

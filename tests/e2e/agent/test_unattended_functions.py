@@ -1,7 +1,5 @@
 """Functions that are left alone on a real device: a serial port that falls silent, and a counter that must last."""
 
-from __future__ import annotations
-
 import os
 import signal
 import tty

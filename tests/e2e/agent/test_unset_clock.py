@@ -4,8 +4,6 @@
 correct, and the function returns it as the reading's value.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Kill the alarm service or restart the function around a call, and count how often that runs on a real agent."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """An alarm and a person switch an agent's relay and a plug with a password, under a real `edgewater up`."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

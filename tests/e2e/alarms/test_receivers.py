@@ -1,7 +1,5 @@
 """Test alarm receivers against real MQTT, Kafka and PostgreSQL servers."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ Every source sends the levels 50, 90 and 10 at once. After that its probe is dea
 of each device dies altogether.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

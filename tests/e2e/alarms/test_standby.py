@@ -1,7 +1,5 @@
 """Of several alarm services, one sends and the others stand by."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Test `edgewater backup` and `edgewater restore` with a running stack, a full disk and S3 buckets."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compare what is reported after a restore with the sources' own ledgers."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Follow docs/operator/hosted.md with Kafka and SeaweedFS, and compare the tables with the sources' own ledgers."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

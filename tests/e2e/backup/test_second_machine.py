@@ -3,8 +3,6 @@
 The second machine is a folder that has only the project's files.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Run each benchmark briefly and check that its own correctness checks pass."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

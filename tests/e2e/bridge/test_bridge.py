@@ -1,7 +1,5 @@
 """Test the bridge process between a real broker and a real log, with scripted devices."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

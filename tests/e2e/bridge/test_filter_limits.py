@@ -1,7 +1,5 @@
 """Test bridges at a broker that closes connections with too many topic filters."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

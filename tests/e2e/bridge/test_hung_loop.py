@@ -1,7 +1,5 @@
 """Test that the rows of a bridge whose loop hangs arrive through its partner."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that each row is written once while bridge and worker processes start, stop, die and pause."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A bridge, a gateway and a controller use the brokers of a cluster's other hosts, and wait for none that is away."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

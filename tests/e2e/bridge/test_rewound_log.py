@@ -1,7 +1,5 @@
 """Test a log that has lost synced data, as after a power failure, with a real bridge, worker and lake."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import shutil

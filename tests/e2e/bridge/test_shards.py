@@ -1,7 +1,5 @@
 """Test that each row is written once, in order, while shards move under load and processes are killed."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections import Counter

@@ -1,7 +1,5 @@
 """Test HTTP calls through the gateway to real agents, under `edgewater up` and with mutual TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

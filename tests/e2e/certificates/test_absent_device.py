@@ -1,7 +1,5 @@
 """A device whose certificate expired long ago returns to a real server, and sends what it has measured meanwhile."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test enrollment, renewal, revocation and CA rotation with real processes while rows are being sent."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl
@@ -81,7 +79,7 @@ def let_in(identity: Path, port: int) -> bool:
             with client_context(identity).wrap_socket(plain, server_hostname="127.0.0.1") as secure:
                 secure.sendall(CONNECT)
                 return secure.recv(4) == ACCEPTED
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 

@@ -1,7 +1,5 @@
 """Test how a second machine joins `edgewater up --host`, and the errors that it shows when it is refused."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

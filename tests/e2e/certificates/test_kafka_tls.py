@@ -1,7 +1,5 @@
 """Test Apache Kafka and Mosquitto with mutual TLS and the permissions of each service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

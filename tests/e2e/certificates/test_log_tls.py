@@ -1,7 +1,5 @@
 """Test the embedded log with TLS: services connect, and rejected clients learn the reason."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test that Mosquitto and the embedded broker enforce the same access rules for client certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

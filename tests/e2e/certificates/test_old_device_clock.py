@@ -1,7 +1,5 @@
 """Test a real agent whose clock is behind, against `edgewater up`."""
 
-from __future__ import annotations
-
 import re
 import struct
 import subprocess

@@ -1,7 +1,5 @@
 """Test the messages on the device and in the broker's alarms for each kind of rejected connection."""
 
-from __future__ import annotations
-
 import queue
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that passwords and keys never appear in output, logs, written files or child processes."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

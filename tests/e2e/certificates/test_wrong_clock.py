@@ -1,7 +1,5 @@
 """Test that a joined device returns after `edgewater up` has run with its clock far ahead."""
 
-from __future__ import annotations
-
 import re
 import struct
 import time

@@ -1,7 +1,5 @@
 """Test the console of a running stack: its API, its event stream, and its pages in a real browser."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

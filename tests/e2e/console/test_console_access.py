@@ -1,7 +1,5 @@
 """Test signing in to the console over HTTPS, on a phone-sized screen and by keyboard."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

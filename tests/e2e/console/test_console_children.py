@@ -1,7 +1,5 @@
 """The console lists a gateway's child, and its page leads to the gateway."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

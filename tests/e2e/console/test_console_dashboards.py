@@ -1,7 +1,5 @@
 """Test the dashboard pages in a real browser: building, arranging, viewing and sharing, and the wall display."""
 
-from __future__ import annotations
-
 import json
 import time
 import urllib.request

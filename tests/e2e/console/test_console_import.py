@@ -1,7 +1,5 @@
 """Use the Import page of a running stack in Berlin as somebody without a terminal would."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The console plots arrays, shows pictures and offers other bytes as downloads, in a real browser."""
 
-from __future__ import annotations
-
 import base64
 import math
 import time

@@ -1,7 +1,5 @@
 """Test the console behind real nginx, with the snippet in deploy/nginx, TLS at the proxy and a real browser."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

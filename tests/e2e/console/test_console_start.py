@@ -1,7 +1,5 @@
 """Test the console's first start on a machine that has no data folder."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test the console's pages in each state of a stack, at desktop and phone sizes, in a real browser."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import asdict
 from pathlib import Path

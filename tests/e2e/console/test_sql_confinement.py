@@ -1,7 +1,5 @@
 """`edgewater doctor --security` reports the confinement that the running console has, and not its own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

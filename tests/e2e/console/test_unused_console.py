@@ -1,7 +1,5 @@
 """An unused console of `up` frees its memory, and no client loses anything by that."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

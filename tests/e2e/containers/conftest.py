@@ -1,7 +1,5 @@
 """Every test in this folder needs Podman, and only `make test-all` runs it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Take a cloned card with an old clock, through a forwarded port, to rows and a remote upgrade, under real systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

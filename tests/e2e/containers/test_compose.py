@@ -3,8 +3,6 @@
 All tests share one start of the containers, and run in this order: the deployment fails while the next ones run.
 """
 
-from __future__ import annotations
-
 import csv
 import http.client
 import json
@@ -201,7 +199,7 @@ def test_another_machine_joins_through_the_published_ports_until_it_is_revoked(p
             with context.wrap_socket(project.podman.connect("127.0.0.1", 8883), server_hostname="localhost") as link:
                 link.sendall(MQTT_CONNECT)
                 return link.recv(4) == MQTT_ACCEPTED
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
     assert is_admitted()

@@ -1,7 +1,5 @@
 """Test the scripts of the object store in deploy/compose as plain processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

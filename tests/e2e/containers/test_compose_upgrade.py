@@ -1,7 +1,5 @@
 """Follow the manual's steps for a Compose lake that is in MinIO, with only the object store running."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.required import requires

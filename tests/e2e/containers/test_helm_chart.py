@@ -1,7 +1,5 @@
 """The Helm chart with Helm, with a real control plane, and with its containers' commands run as processes."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import http.client

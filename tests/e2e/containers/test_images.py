@@ -1,7 +1,5 @@
 """The two images, used as docs/operator/containers.md describes, and with as few rights as a container can have."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import http.client

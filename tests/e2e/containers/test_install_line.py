@@ -1,7 +1,5 @@
 """Paste the printed install line on a fresh Debian with systemd, which has neither pip nor curl nor the internet."""
 
-from __future__ import annotations
-
 import json
 import re
 

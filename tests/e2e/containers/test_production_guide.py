@@ -4,8 +4,6 @@ The machines have only a loopback network. Debian's packages are therefore insta
 wheels, and a mock stands in for the outside services. Run with `-s` to see each command's output.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

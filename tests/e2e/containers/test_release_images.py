@@ -1,7 +1,5 @@
 """Run the release workflow's tests of the images, so that a tag is not the first to try them."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """Install, upgrade, roll back and uninstall the agent from its bundle, under real systemd."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Follow "Run `up` as a service on each host" in docs/operator/cluster.md, with real systemd on two hosts."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from pathlib import Path

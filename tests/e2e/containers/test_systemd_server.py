@@ -1,7 +1,5 @@
 """Run the units of deploy/systemd under real systemd, and kill and stop their processes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Upgrade two agents with `edgewater deploy` under real systemd, with bundles that work and bundles that do not."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

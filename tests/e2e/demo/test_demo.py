@@ -1,7 +1,5 @@
 """Test `edgewater demo`: its exit status, its output, repeated runs and interruption."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -23,7 +21,7 @@ def _processes_of(directory: Path) -> list[str]:
         if entry.name.isdigit() and int(entry.name) != os.getpid():
             try:
                 command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             if str(directory) in command:
                 found.append(command)

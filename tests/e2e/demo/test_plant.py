@@ -1,7 +1,5 @@
 """Test `edgewater demo --plant` as a new user meets it: start it, look, edit its files, and start it again."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Upgrade an installed agent with `edgewater deploy`. tests/e2e/containers has more faults, under real systemd."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Real agents roll back a release that raises, goes silent or cuts the link, and it reaches only one of them."""
 
-from __future__ import annotations
-
 import fcntl
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Go through the life of a deployment from a laptop, with each service on its own behind Mosquitto."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

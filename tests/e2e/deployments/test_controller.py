@@ -1,7 +1,5 @@
 """The controller as a service of `edgewater up`, with real agents."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

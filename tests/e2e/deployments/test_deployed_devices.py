@@ -1,7 +1,5 @@
 """Real agents receive deployments over bad links and after a long absence, and survive brokers that refuse them."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import shutil

@@ -3,8 +3,6 @@
 Each process numbers its rows, and appends each number to a journal before it returns the row.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

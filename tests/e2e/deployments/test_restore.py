@@ -1,7 +1,5 @@
 """Restore a server from a backup that is older than what its device runs."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Deployed functions in a real agent. Under load, they keep their own record of the rows that they return."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Deploy a Flask application and a secret to real agents under `up`, and steer a rollout from the console."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Install a device, replace its hardware and retire it, with a real server and real agents."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

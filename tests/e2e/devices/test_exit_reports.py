@@ -1,7 +1,5 @@
 """The server's commands say why an agent exits, with a real agent, broker and bridge."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Run the Modbus gateway example against 30 simulated meters, with a real agent and a real server."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

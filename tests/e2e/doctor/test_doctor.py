@@ -1,7 +1,5 @@
 """Test `edgewater doctor` against running deployments."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test that `edgewater doctor` judges a whole cluster, and not only the services in its own directory."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the MQTT checks of `edgewater doctor`, and the gateway's status, against real brokers with wrong settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that a user's mistake fails with one message that gives the value, its location and the next step."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pty

@@ -1,7 +1,5 @@
 """Test the error messages for mistakes in function files, job files, replays, stacks and queries."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 Add a test for an unfixed bug here with a strict `xfail` mark, and remove the mark when the bug is fixed.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

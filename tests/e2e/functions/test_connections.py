@@ -1,7 +1,5 @@
 """Run the clients of docs/connections.md and of the examples in an agent, while their other ends fail."""
 
-from __future__ import annotations
-
 import runpy
 from collections import Counter
 from collections.abc import Iterator

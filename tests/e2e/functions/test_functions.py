@@ -1,7 +1,5 @@
 """Test `on_topic` and `on_stream` functions in a real agent, including reconnects, crashes and load errors."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

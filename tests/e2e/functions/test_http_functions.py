@@ -1,7 +1,5 @@
 """Test WSGI apps that run as functions of a real agent: serving, kills under load, shutdown and errors."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -87,7 +85,7 @@ def alive(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -140,7 +138,7 @@ def test_killing_the_app_under_load_cuts_only_requests_in_flight(hello: Agent) -
                     for _ in range(20):
                         assert caller.request("POST", "/add", {"a": 1, "b": number}).json == {"result": 1 + number}
                         answered[number] += 1
-            except (EOFError, ConnectionResetError, BrokenPipeError):
+            except EOFError, ConnectionResetError, BrokenPipeError:
                 cut[number] += 1
             except ConnectionRefusedError:
                 refused[number] += 1

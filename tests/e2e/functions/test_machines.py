@@ -1,7 +1,5 @@
 """Run the Modbus example against a simulated machine."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

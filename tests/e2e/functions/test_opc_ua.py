@@ -1,7 +1,5 @@
 """Run examples/press.py against asyncua's server, in the test kit and deployed to a device."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator

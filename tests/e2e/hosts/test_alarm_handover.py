@@ -1,7 +1,5 @@
 """The first host restarts while a lamp on its broker is lit. The lamp's retained command is the oracle."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

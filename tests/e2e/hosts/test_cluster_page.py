@@ -1,7 +1,5 @@
 """Follow docs/operator/cluster.md from a project that has lived on one machine. No device is touched on the way."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

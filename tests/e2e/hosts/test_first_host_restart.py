@@ -1,7 +1,5 @@
 """The first host of two restarts. The records of the devices, the webhook and each host's files are the oracle."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

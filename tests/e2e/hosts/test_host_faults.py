@@ -1,7 +1,5 @@
 """A seed chooses what happens to three hosts, each of which has a node of Kafka. `pytest -s` prints the times."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Two hosts with one node of Kafka go through the life of a cluster. The devices' own records are the oracle."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

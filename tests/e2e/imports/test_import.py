@@ -1,7 +1,5 @@
 """Test `edgewater import` against a running stack. Each row of a file must land once, even if the import is killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Test that `edgewater agent replay` delivers each row once, even if it is killed and run again."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

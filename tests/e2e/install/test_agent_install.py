@@ -1,7 +1,5 @@
 """Install the agent below another root, and for one user. tests/e2e/containers has the system-wide installation."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

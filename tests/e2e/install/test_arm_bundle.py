@@ -1,7 +1,5 @@
 """Install the agent's bundle and run it on emulated 64-bit and 32-bit ARM."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

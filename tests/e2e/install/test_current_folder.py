@@ -1,7 +1,5 @@
 """Test that installed programs import nothing from the current folder, where a function may have left a module."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test the server's commands that work in an installation without extras."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

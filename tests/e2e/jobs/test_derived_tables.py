@@ -1,7 +1,5 @@
 """Follow a chain of derived tables through `edgewater up`, with a late row, kills and a runaway query."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

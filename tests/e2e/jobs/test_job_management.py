@@ -1,7 +1,5 @@
 """Test what `jobs rename` and `jobs delete` mean for the processes of a job."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that `processes=` divides each kind of step under `edgewater up`, through a kill and an edit."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test job files end to end, next to the default job on the same log and lake."""
 
-from __future__ import annotations
-
 import random
 import textwrap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`edgewater up` with a retention, when the lake's last record is a year older than the clock."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`edgewater up` with a retention and jobs that are new or edited."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

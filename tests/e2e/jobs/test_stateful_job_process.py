@@ -1,7 +1,5 @@
 """Test the process of a stateful job, which reads its input from the lake and does not need the log."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the Faust group in which engines divide a job's stateful steps, on the embedded log."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

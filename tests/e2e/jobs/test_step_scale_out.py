@@ -1,7 +1,5 @@
 """Test that the processes of a job divide its stateful steps through a consumer group of Apache Kafka."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from contextlib import closing

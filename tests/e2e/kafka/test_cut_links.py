@@ -1,7 +1,5 @@
 """A member that cannot work gives its share to a partner that can, on real Kafka, Mosquitto and SeaweedFS."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

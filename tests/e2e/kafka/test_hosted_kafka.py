@@ -1,7 +1,5 @@
 """Test every client on a Kafka like a hosted one: passwords, a private CA, no admin rights, and messages of 1 MB."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

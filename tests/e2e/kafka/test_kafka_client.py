@@ -1,7 +1,5 @@
 """Test the Kafka client against the embedded log and Apache Kafka."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import signal

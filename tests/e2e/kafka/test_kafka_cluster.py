@@ -4,8 +4,6 @@
 recover. The time counts from the kill, or from the restart of the nodes if the cluster was unavailable.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """The files of docs/recipes/kafka-streams.md must enrich orders on Apache Kafka as a stream-table join does."""
 
-from __future__ import annotations
-
 import json
 import random
 import time

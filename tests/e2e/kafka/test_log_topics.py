@@ -1,7 +1,5 @@
 """Test the startup checks of the log topics' settings and ACLs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test Apache Kafka and Mosquitto as started by the fixtures and `edgewater kafka run`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

@@ -1,7 +1,5 @@
 """Run the code of docs/engines.md with the real engines, and compare the answers with Edgewater's."""
 
-from __future__ import annotations
-
 import os
 import random
 import runpy

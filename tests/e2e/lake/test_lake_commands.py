@@ -1,7 +1,5 @@
 """Run the commands that read a lake as processes: on different terminals, in pipes, and interrupted."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import json

@@ -1,7 +1,5 @@
 """Test multi-table transactions from several processes, with kills and with a stalled lease holder."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

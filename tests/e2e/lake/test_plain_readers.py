@@ -5,8 +5,6 @@ added and widened columns, and merged partial aggregates. The expected rows are 
 that Edgewater creates, the results of its own queries.
 """
 
-from __future__ import annotations
-
 import subprocess
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Do a laptop's work with the modules and names that macOS or Windows lacks hidden. No real Mac or Windows is used."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

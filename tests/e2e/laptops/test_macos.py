@@ -3,8 +3,6 @@
 The workflow's job `macos` runs this file on a real Mac, so it uses neither /proc nor the fixtures of conftest.py.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

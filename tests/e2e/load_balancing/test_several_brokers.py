@@ -1,7 +1,5 @@
 """Test load balancing and failover across several Mosquitto brokers."""
 
-from __future__ import annotations
-
 import os
 import queue
 import random

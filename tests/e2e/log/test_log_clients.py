@@ -1,7 +1,5 @@
 """Test the embedded log with unmodified kafka-python and aiokafka clients."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

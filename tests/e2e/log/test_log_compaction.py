@@ -1,7 +1,5 @@
 """Test compaction, retention and DeleteRecords in a log process that is killed."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

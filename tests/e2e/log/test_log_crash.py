@@ -1,7 +1,5 @@
 """Test that the log keeps acknowledged records, once and in order, when it is killed under load."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

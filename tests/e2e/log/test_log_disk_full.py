@@ -1,7 +1,5 @@
 """Test the log on a small tmpfs that its own records fill up."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run an unmodified Faust app, with a table and its changelog topic, on the embedded log."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

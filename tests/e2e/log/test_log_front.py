@@ -1,7 +1,5 @@
 """Test the network layer of the log process with many connections, long polls, and slow or malformed clients."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

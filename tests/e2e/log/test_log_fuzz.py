@@ -3,8 +3,6 @@
 The original requests are recorded at the sockets of real clients. The corruption is random with a fixed seed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

@@ -1,7 +1,5 @@
 """Test consumer groups on the embedded log: rebalances, killed members, static membership and commits."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test the embedded log with many partitions and with a low limit on open files."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Test that the log deletes only records that are in the lake, and counts those that user-set retention deletes."""
 
-from __future__ import annotations
-
 import re
 import signal
 import time

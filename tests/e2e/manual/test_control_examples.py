@@ -1,7 +1,5 @@
 """The controls in the guide switch devices that use their makers' topics and payloads, and are confirmed by them."""
 
-from __future__ import annotations
-
 from tests.support.pages import blocks_of, run_page
 from tests.support.processes import ROOT
 

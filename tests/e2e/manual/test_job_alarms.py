@@ -1,7 +1,5 @@
 """The two rules in the guide to jobs raise their alarms, and only for the devices that the guide describes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """The guide's Kafka mapping and Kafka receiver work as written under `edgewater up`."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Run the commands and files on every documentation page exactly as written."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

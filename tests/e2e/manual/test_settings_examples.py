@@ -1,7 +1,5 @@
 """Every TOML block of the manual passes `edgewater check`, together with the jobs of its page."""
 
-from __future__ import annotations
-
 import pickle
 import re
 import tomllib

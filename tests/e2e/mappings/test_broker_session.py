@@ -1,7 +1,5 @@
 """Test a mapping's session at a real Mosquitto when its topic is edited, and when the broker loses the session."""
 
-from __future__ import annotations
-
 import select
 import time
 from contextlib import contextmanager

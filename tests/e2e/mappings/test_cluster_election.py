@@ -1,7 +1,5 @@
 """Test the mapping services of two hosts at one Mosquitto, from before the second has joined."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that `up` creates the tables of declared streams, also for a mapping that is saved while it runs."""
 
-from __future__ import annotations
-
 from lake.commits import open_commits
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until

@@ -1,7 +1,5 @@
 """Test which connections a standby passes on to the owner, with real sockets on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """Test that the mapping process turns messages from third-party devices into rows, with a real broker and log."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """Test HTTP mappings with real clients and a real log."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Test that mappings of Kafka topics turn each record into rows exactly once, also after kills."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Test Sparkplug B through a broker, with the independent implementation aiospb as the edge node, and through Kafka."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

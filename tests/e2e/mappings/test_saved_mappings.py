@@ -1,7 +1,5 @@
 """Test that saved mappings replace the running ones during traffic, and that each message still counts once."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

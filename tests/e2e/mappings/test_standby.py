@@ -1,7 +1,5 @@
 """Test two mapping services that have the same mappings, each in a directory of its own."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

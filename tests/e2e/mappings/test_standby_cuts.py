@@ -1,7 +1,5 @@
 """Test two mapping services on machines whose links to Apache Kafka and Mosquitto drop all packets."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

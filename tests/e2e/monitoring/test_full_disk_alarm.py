@@ -1,7 +1,5 @@
 """A disk that is really full reaches a receiver, although the alarm service can store nothing."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The times come from the table in docs/reference/monitoring.md. Run with `-s` to see the measured ones.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -151,7 +149,7 @@ def read_findings(directory: Path, surfaces: Iterable[str] = SURFACES) -> Findin
     return {surface: SURFACES[surface](directory) for surface in surfaces}
 
 
-def wait_for_surfaces(failure: Failure, stated_s: float, *, is_named: bool) -> Generator[None, Findings, None]:
+def wait_for_surfaces(failure: Failure, stated_s: float, *, is_named: bool) -> Generator[None, Findings]:
     """Receive findings until all surfaces name `failure`, or until none does."""
     event = "shown" if is_named else "cleared"
     started_s = time.monotonic()
@@ -165,7 +163,7 @@ def wait_for_surfaces(failure: Failure, stated_s: float, *, is_named: bool) -> G
         assert not is_late, f"not {event} in time: {failure.line}\n{findings}"
 
 
-def follow(plant: Plant, failures: list[Failure]) -> Generator[None, Findings, None]:
+def follow(plant: Plant, failures: list[Failure]) -> Generator[None, Findings]:
     """Inject and repair each failure in turn, and check the findings that are sent to this generator."""
     for failure in failures:
         shown_s, cleared_s = STATED_S[failure.row]

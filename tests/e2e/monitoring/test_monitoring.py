@@ -1,7 +1,5 @@
 """Run the commands of docs/monitoring.md against a running stack and validate the files that it shows."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The health endpoints and the JSON log of every service, each in a process of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Test status, presence and silence alarms with every service in a directory of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

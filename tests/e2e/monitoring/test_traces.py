@@ -1,7 +1,5 @@
 """Test the traces that a running stack sends to a local collector."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import lake

@@ -1,7 +1,5 @@
 """Test the warnings of a running stack about configured names that match nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.services.running_stack import RunningStack

@@ -12,8 +12,6 @@ in these ways, which docs/reference/mqtt-protocol.md also lists:
    there the client unsubscribes first.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import closing

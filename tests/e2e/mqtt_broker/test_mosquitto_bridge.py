@@ -1,7 +1,5 @@
 """Test what mappings get from a real Mosquitto bridge that connects again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

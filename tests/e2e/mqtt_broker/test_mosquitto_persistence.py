@@ -1,7 +1,5 @@
 """Test what a real Mosquitto with the generated files keeps for a mapping that is disconnected."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

@@ -1,7 +1,5 @@
 """Test the embedded MQTT broker with real clients. Tests of standard MQTT behavior also run against Mosquitto."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import statistics

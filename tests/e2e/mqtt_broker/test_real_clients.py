@@ -5,8 +5,6 @@ A publisher sends `PAYLOADS` with each QoS to TOPIC/QOS and disconnects. With MQ
 A subscriber writes each message to a file, as the line `topic|payload|user properties`.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Test a lake on MinIO: the number of requests, finding it from a stack's directory, and errors of the settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -3,8 +3,6 @@
 Each test's bucket is named after the first 60 characters of its name and parameters, which must therefore be unique.
 """
 
-from __future__ import annotations
-
 import argparse
 import fnmatch
 import os

@@ -1,7 +1,5 @@
 """Ask the old site the same questions in every way. Each answer agrees with the truth, or says what it lacks."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

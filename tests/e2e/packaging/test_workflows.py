@@ -1,7 +1,5 @@
 """Check the GitHub Actions workflows without running them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

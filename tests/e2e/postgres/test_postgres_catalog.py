@@ -1,7 +1,5 @@
 """Real clients list the lake's tables and columns through the PostgreSQL port."""
 
-from __future__ import annotations
-
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterator

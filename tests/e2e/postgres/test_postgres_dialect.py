@@ -1,7 +1,5 @@
 """Compare the port in PostgreSQL's dialect with a real PostgreSQL that has the same rows."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Run the manual's section on BI tools, and check what it says about the dialect."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import shlex

@@ -1,7 +1,5 @@
 """Run the query oracle through the PostgreSQL port: as text with psycopg, and as binary COPY with ADBC."""
 
-from __future__ import annotations
-
 import random
 import re
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Test the PostgreSQL port of a console, alone and as part of `edgewater up`, and the sessions of real drivers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Read values of every type through the PostgreSQL port with real clients, and send them back as parameters."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

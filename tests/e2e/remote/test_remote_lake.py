@@ -1,7 +1,5 @@
 """Compare a lake that is read through its console with the same lake opened locally."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import runpy

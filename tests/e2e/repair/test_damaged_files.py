@@ -4,8 +4,6 @@ The outcome is harmless, or it is reported with a way out that works. Each file 
 processes. Then a real stack meets the damage in all files at once.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

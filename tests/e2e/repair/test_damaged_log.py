@@ -1,7 +1,5 @@
 """Damage the log of a real stack, follow the advice, and compare the lake with the rows that the agent accepted."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Neither a broken save nor a failing optional service stops the rows of a real `edgewater up`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Test `edgewater check` on good and broken projects, and that `up` comes to the same verdict on each."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

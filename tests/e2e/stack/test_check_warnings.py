@@ -1,7 +1,5 @@
 """`edgewater check` warns of what the project's files prove cannot work, and of nothing that may still work."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

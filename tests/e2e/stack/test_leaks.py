@@ -4,8 +4,6 @@ Each site also has an HTTP function and a raised alarm. Ports on loopback are tr
 prints all ports, files and log lines.
 """
 
-from __future__ import annotations
-
 import http.client
 import ipaddress
 import os
@@ -162,7 +160,7 @@ def is_served(host, port, request):
         try:
             connection.request(*request.split(), body=b"{}" if request.startswith("POST") else None)
             status = connection.getresponse().status
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False  # TLS 1.3 refuses a client without a certificate only after the handshake.
     finally:
         connection.close()

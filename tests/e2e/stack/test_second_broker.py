@@ -1,7 +1,5 @@
 """The services of `up` use a second broker beside its own."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`up` warns if it runs less than last time, and refuses to replace a lake that is gone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A service that gets SIGTERM before it is ready exits with 0, as it does later."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A real `edgewater up --unattended` starts with whatever a running one tolerates."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

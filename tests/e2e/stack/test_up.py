@@ -1,7 +1,5 @@
 """Test `edgewater up` and `edgewater status` as processes: startup, shutdown, reloads and failing services."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

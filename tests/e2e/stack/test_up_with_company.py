@@ -1,7 +1,5 @@
 """Run `edgewater up` on an external log that standbys, or a second `up`, use too."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Draw values that can each be recognized, and compare what was sent with what a lake holds."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Third-party senders for every preset and format: the keys of a mapping, and how a device writes its values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

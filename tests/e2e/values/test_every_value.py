@@ -4,8 +4,6 @@ One stack receives seeded values of changing types through every entrance. A see
 three seeds in a row give it all of them.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections import defaultdict

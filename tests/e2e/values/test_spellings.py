@@ -1,7 +1,5 @@
 """One stack receives the table of spellings through every entrance, and each value is stored as what it means."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math

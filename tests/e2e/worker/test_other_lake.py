@@ -1,7 +1,5 @@
 """A worker whose lake differs from that of its job's other workers is refused."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

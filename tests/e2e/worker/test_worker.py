@@ -1,7 +1,5 @@
 """Test that a worker process writes each row from the embedded log to the lake exactly once, despite kills."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import threading

@@ -1,7 +1,5 @@
 """Run Faust and the worker service in this process, with the embedded log and an in-memory lake that can fail."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Test the worker group's partition assignment as the log reports it, and which client libraries are used."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

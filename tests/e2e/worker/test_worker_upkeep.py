@@ -1,7 +1,5 @@
 """Test lake maintenance in a worker that is also writing rows."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -7,8 +7,6 @@ is saved in `corpus/` as `found-...`, where the tests replay it from then on, an
 saves short inputs that reached a new outcome.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import mmap

@@ -1,7 +1,5 @@
 """The fuzz target for what clients send to the embedded MQTT broker."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

@@ -3,8 +3,6 @@
 Checksums are corrected first, because an attacker would correct them too.
 """
 
-from __future__ import annotations
-
 import struct
 import tempfile
 import zlib

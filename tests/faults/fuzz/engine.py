@@ -10,8 +10,6 @@ Limits: an input has at most INPUT_BYTES_MAX bytes. It may take SECONDS_MAX of C
 MEMORY_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 import re

@@ -1,7 +1,5 @@
 """Fuzz targets for the payload formats of mappings."""
 
-from __future__ import annotations
-
 from edgewater.errors import DecodeError
 from stream_jobs.mappings.decoding.decode import MessageDecoder
 from stream_jobs.mappings.formats.detection import detect_format

@@ -1,7 +1,5 @@
 """Test data and checks that several fuzz targets share."""
 
-from __future__ import annotations
-
 import unicodedata
 from pathlib import Path
 

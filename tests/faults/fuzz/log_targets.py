@@ -1,7 +1,5 @@
 """Fuzz targets for the embedded log's requests and files, and for the lake's transaction log."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 

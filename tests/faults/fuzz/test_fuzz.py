@@ -1,7 +1,5 @@
 """Replay each target's corpus and fuzz it briefly. `make fuzz` runs for longer."""
 
-from __future__ import annotations
-
 import logging
 import struct
 

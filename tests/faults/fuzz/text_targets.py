@@ -3,8 +3,6 @@
 Targets that need a file overwrite the same one in a folder of their own.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path
@@ -98,7 +96,7 @@ def status(data: bytes) -> object:
     """Display arbitrary status files. The output must contain no control sequences."""
     try:
         content = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return "no JSON"
     entries = content.items() if isinstance(content, dict) else ()
     files: dict[str, Any] = {name: fields for name, fields in entries if isinstance(fields, dict)}

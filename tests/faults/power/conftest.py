@@ -1,7 +1,5 @@
 """Provide a directory for simulated disks, on an in-memory file system if there is one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Lake storage whose Nth operation fails, either before or after it takes effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, TypeVar

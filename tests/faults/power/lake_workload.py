@@ -3,8 +3,6 @@
 Committed transactions must appear once and in full, and others must stay invisible.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from pathlib import Path

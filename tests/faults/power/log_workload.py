@@ -4,8 +4,6 @@ Acknowledged records must be readable once and in order, followed by at most a p
 complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

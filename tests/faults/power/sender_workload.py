@@ -5,8 +5,6 @@ no seq may become a gap record. The recent file lies beside the spool, so a cut 
 believe it.
 """
 
-from __future__ import annotations
-
 import copy
 import random
 from dataclasses import dataclass, field

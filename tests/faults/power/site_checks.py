@@ -1,7 +1,5 @@
 """Compare a running site's readings, its job's tables and its receiver's file with the ledgers."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each source sends 1, 2, 3 and so on, and never repeats a number. A *run* is the 
 connection, or that a function returned in one process. A power cut ends every run.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 The sensors, the ledgers and the output of `up` are outside the disk, so a power cut does not touch them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

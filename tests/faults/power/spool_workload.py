@@ -4,8 +4,6 @@ A batch that `append` accepted must survive until it is acknowledged. Group comm
 be reused.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from dataclasses import dataclass, field

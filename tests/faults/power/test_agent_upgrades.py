@@ -4,8 +4,6 @@ Afterwards a complete agent that works must run without any help from the contro
 to reach the desired one. The spool takes no part in an upgrade, and has its own power cuts in `test_power_loss.py`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

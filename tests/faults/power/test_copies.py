@@ -4,8 +4,6 @@ No data on either disk may be lost or duplicated. A clone must appear in the age
 status, which `edgewater status` reads.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Flipped bits and torn writes on disk must be detected or harmless. They must never be read as valid data."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

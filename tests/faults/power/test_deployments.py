@@ -4,8 +4,6 @@ Afterwards exactly one complete revision must run without any help from the cont
 able to reach the desired revision.
 """
 
-from __future__ import annotations
-
 import compileall
 import errno
 import itertools

@@ -3,8 +3,6 @@
 Each component must report the full disk in its status, lose no accepted data and resume when there is space.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path

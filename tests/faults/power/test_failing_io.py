@@ -4,8 +4,6 @@ Each N is tried with a single I/O error and with a disk that stays full. The err
 acknowledged data may be lost, whether the process dies or continues, and work must resume when the disk recovers.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import sqlite3

@@ -1,7 +1,5 @@
 """What `status` and the start of `up` do with a disk that is really full. No service runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

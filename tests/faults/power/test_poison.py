@@ -4,8 +4,6 @@ Each must be written correctly or become a dead letter with payload, reason, top
 arrive.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 import zlib

@@ -5,8 +5,6 @@ SQLite's files, whose guarantees are described at https://www.sqlite.org/atomicc
 https://www.sqlite.org/wal.html (write-ahead log, synchronous=FULL).
 """
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

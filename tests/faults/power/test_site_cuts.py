@@ -23,8 +23,6 @@ Limits: a cut falls between system calls, so torn writes are left to the simulat
 stays the same, and the site is too young for retention and vacuum.
 """
 
-from __future__ import annotations
-
 import random
 from enum import Enum
 from typing import NamedTuple

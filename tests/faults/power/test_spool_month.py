@@ -4,8 +4,6 @@ The tests use a simulated clock, real spool files and restarts. Afterwards the s
 step, and the `skipped` table must list exactly what each stream lost.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

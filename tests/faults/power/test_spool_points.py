@@ -1,7 +1,5 @@
 """Kill a process with SIGKILL while it repairs a corrupt spool. The next reader must reach the same result."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sqlite3

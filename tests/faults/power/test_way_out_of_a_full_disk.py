@@ -1,7 +1,5 @@
 """A site fills its own disk, is restarted, and recovers by the advice of `status` alone."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

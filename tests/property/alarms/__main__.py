@@ -1,7 +1,5 @@
 """Run a range of seeds, and print the history of each one that fails."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

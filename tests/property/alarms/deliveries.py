@@ -1,7 +1,5 @@
 """Check that each message is delivered or visibly failing, and that an alarm's end goes where its start went."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 

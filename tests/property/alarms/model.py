@@ -1,7 +1,5 @@
 """Apply operations to the real service and to the oracle, and compare them after each pass."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

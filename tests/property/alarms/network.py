@@ -1,7 +1,5 @@
 """The receivers' side of the model test: addresses that work, fail, refuse, hang, or lose their replies."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple

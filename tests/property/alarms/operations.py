@@ -1,7 +1,5 @@
 """The operations of a scenario. Times are true seconds since its start, whatever the server's clock says."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from typing import Literal

@@ -3,8 +3,6 @@
 It keeps every reading, evaluates all of them again at each pass, and knows neither restarts nor the server's clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple

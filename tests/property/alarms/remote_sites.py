@@ -4,8 +4,6 @@ A gateway collects its own and its children's readings, and sends them together.
 they become an old backlog. The times follow the conventions of `scenarios`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

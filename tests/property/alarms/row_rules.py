@@ -3,8 +3,6 @@
 Each gets the rows, the current time, and how late the device may be by design.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from typing import NamedTuple

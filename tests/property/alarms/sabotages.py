@@ -4,8 +4,6 @@ They replace text in the product's source, as `tests.simulation.lake_transaction
 scenarios, find a new seed with `python -m tests.property.alarms --sabotage NAME`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.property.alarms.scenarios import REMOTE_SEEDS_FROM

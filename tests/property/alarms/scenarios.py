@@ -8,8 +8,6 @@ The clock is stepped only where the manual promises exact results: while the ser
 and between two readings of each device that are on time.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Compare the incremental search for rises with the oracle's, on many more rows than the model test can afford."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 Each reading is also written to the table `ovens`, to its column `heat` or to that column's sibling in turn.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Compare the rule for problems with a naive model, while problems come and go and the service is killed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass

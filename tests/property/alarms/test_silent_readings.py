@@ -4,8 +4,6 @@ Devices send numbers, nulls, texts, other readings or nothing, and history is im
 is stopped and killed, and the server's clock is stepped. Times are multiples of 10 s and timeouts end in 5.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The product's side of the model test: the real alarm service on a real lake, with a manual clock and no stack."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Check the four properties for one relay. The page is what a person sees, and never says what is right."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

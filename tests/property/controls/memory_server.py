@@ -3,8 +3,6 @@
 `_Service` follows the order of `AlarmService.run_once()`. `real_server` covers what the stand-ins replace.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import tempfile

@@ -1,7 +1,5 @@
 """Run a scenario: let its events happen, tell the oracle what the server can know, and have the relays judged."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

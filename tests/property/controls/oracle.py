@@ -3,8 +3,6 @@
 Where the design allows two outcomes, the oracle follows both, so it holds a set of possible states.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

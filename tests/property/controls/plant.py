@@ -1,7 +1,5 @@
 """The devices, their relays and their links. `Plant` is also the transport through which a service reaches them."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The whole alarm service on a real lake, without a stack."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

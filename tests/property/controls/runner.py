@@ -1,7 +1,5 @@
 """Run one seed on either server."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from .memory_server import open_memory_server

@@ -3,8 +3,6 @@
 After a change to the scenarios, find a new seed with `python -m tests.property.controls --sabotage NAME`.
 """
 
-from __future__ import annotations
-
 from tests.property.alarms.sabotages import Sabotage
 from tests.simulation.lake_transaction.sabotages import Edit
 

@@ -1,7 +1,5 @@
 """Draw a site's settings and a series of events from a seed."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Mapping

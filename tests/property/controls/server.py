@@ -1,7 +1,5 @@
 """What the model needs of a server, and the clock of its hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Protocol

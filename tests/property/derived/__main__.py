@@ -1,7 +1,5 @@
 """Run a range of seeds, and print a short list of operations for each seed that fails."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -5,8 +5,6 @@ keep doing so until other code runs. After a refused one, nothing has changed. T
 A save with another key or input is judged like a rerun. Any other save leaves the stored results as they are.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Scenarios for `job_life`. Each has every kind of edit and event, in an order that the seed chooses."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ tables are compared, also through a plain Delta reader. A table that cannot be c
 `Model.outcomes` counts those.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """The operations of a scenario. They are plain values, so a failing list can be printed, shrunk and run again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal, NamedTuple

@@ -7,8 +7,6 @@ all of them. The only thing that it takes from the product is when a table's hor
 for the results before the horizon, and withholds later changes to the input before `keep_from`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The times of waits come from the scenario, not from what the product has stored about them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from lake.snapshots.internal_snapshot import InternalSnapshot

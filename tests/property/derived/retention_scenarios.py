@@ -1,7 +1,5 @@
 """Scenarios in which retention is set, shortened and removed while jobs are added and edited, and the clock jumps."""
 
-from __future__ import annotations
-
 from . import operations as op
 from .scenarios import DEVICES, Generator
 from .steps import FORGETTING_STEPS

@@ -5,8 +5,6 @@ scenarios, find a new seed with `python -m tests.property.derived --sabotage NAM
 The seeds of RETENTION_SABOTAGES are those of `retention_scenarios.py`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.simulation.lake_transaction.sabotages import Edit

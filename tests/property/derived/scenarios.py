@@ -4,8 +4,6 @@ A seed has a unit of time. Rows lie on a grid of such units, or a microsecond be
 other and with the bounds of windows. Most changes are small, so that a refresh recomputes only a part of a table.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections.abc import Callable

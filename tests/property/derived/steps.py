@@ -1,7 +1,5 @@
 """The `key=` steps and the stored step of the model test, and a plain loop that runs them."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Callable, Iterable

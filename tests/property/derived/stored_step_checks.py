@@ -3,8 +3,6 @@
 An edit applies to new rows, and to any others that the engine replays. So the oracle knows only a lower bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

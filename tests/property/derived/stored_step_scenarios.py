@@ -1,7 +1,5 @@
 """Scenarios in which stored steps are killed, edited and rerun, while rows arrive late, change and expire."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from . import operations as op

@@ -4,8 +4,6 @@ Each result has its time in `ts` or `start`. No result depends on the order of r
 ordered by value, and two rows of `doors` with the same device and time are equal. Values are whole, so sums are exact.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Scenarios that once gave a wrong table, and that random seeds seldom produce."""
 
-from __future__ import annotations
-
 from lake.snapshots.progress import find_slot
 from tests.property.derived import operations as op
 from tests.property.derived.model import run_scenario

@@ -1,7 +1,5 @@
 """Run the model test on the scenarios about retention and edits, and check that it can fail."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Scenarios in which something happens to steps while their latest results are not committed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import count
 

@@ -3,8 +3,6 @@
 Each process has its own handle of the lake, and gives up the leader lease when its turn ends, as an idle process does.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

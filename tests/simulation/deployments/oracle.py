@@ -4,8 +4,6 @@ A key is `(target, CODE)` or `(target, name of a value)`. A target is "all", "si
 entries were asked for later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any

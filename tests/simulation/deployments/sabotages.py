@@ -1,7 +1,5 @@
 """Edits that each break one rule of convergence. The model must detect every one."""
 
-from __future__ import annotations
-
 from tests.simulation.lake_transaction.sabotages import Edit
 
 _CONTROLLER = "edgewater_server.controller."

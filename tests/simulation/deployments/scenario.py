@@ -7,8 +7,6 @@ The invariant: every reachable device runs the code, configuration and secrets t
 the scenario has made, and a change may be dropped only if it is broken or a later one has overwritten it.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import random

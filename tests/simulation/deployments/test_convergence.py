@@ -1,7 +1,5 @@
 """Once faults stop, every reachable device runs what was asked for, or `status` names it and the reason."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections import Counter

@@ -4,8 +4,6 @@ Only signatures, threads and function processes are replaced. A function fails e
 if one of its values is `BAD`, or if the device's sensor is missing.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections import deque

@@ -8,8 +8,6 @@
 minimal list of events and exits with status 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -3,8 +3,6 @@
 After `kill`, a bridge's requests stay in flight, but their responses are dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -7,8 +7,6 @@ two contents, and no batch may be trimmed before it is durable in Kafka. The tab
 A failed check raises `ViolationError`, which the product never catches.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections import Counter

@@ -8,8 +8,6 @@ A commit whose sync fails is rolled back for the process. It is still complete i
 the next start, unless a later commit has overwritten it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -3,8 +3,6 @@
 Each event has its own random generator, so removing one does not change the choices of the others.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING

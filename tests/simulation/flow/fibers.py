@@ -5,8 +5,6 @@ product code therefore runs unchanged, in an order that the seed determines. A f
 `KilledError`. The underlying threads are reused.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import threading
 from collections import deque

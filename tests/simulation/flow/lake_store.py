@@ -3,8 +3,6 @@
 Processes access it through the storage and Delta table fakes of `tests.simulation.lake_transaction`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 The send queue is the product's. TCP, the broker's PUBACKs and the keep-alive of both ends are simulated.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

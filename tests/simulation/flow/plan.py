@@ -5,8 +5,6 @@ deeper states than one with all of them. A run is deterministic and is limited t
 simulated time.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Apply a user's `retention.bytes` to the fake log, using the embedded server's rule."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from edgewater.protocol.topics import LOG_BATCHES

@@ -5,8 +5,6 @@ longer matches, that is an error, so no rule silently goes untested. Guarantees 
 through an attribute of the simulation instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

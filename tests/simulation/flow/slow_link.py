@@ -4,8 +4,6 @@ The seed chooses the link, the brokers and the order of the scenarios. The limit
 the link and the submitted rows alone.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Generate the table in sabotages.md, trying up to SEEDS_MAX seeds per sabotage. A test checks that it is current."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ operations. Rows are lists instead of Arrow tables: `process_as_lists` uses the 
 `stage` writes JSON. Other tests cover the Arrow code. Each worker has one event loop, which is never closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

@@ -4,8 +4,6 @@ An event is a name and a number that seeds its choices, so removing one event do
 randomness comes from the run's seed. The same events always give the same trace.
 """
 
-from __future__ import annotations
-
 import random
 import tempfile
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ the commits up to the published transaction. The checks therefore need not repea
 may appear twice, and every referenced file must exist.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections import Counter

@@ -7,8 +7,6 @@ version number is not checked. An empty log file is a version without changes, u
 makes all later versions unreadable.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ storage state, it kills all processes and lets a new one recover. If the setup h
 way of losing unsynced data.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable

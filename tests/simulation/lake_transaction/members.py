@@ -5,8 +5,6 @@ lists are one object and the next operation is computed once. `Member` can resum
 thread and resumes only from its latest node, which is faster for long schedules.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The requests that a model process can make. Each is one atomic step, and other processes may run between any two."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -5,8 +5,6 @@ chain. `applier` follows `Lake.apply`, and `reader` follows `Lake.snapshot` and 
 `compactor` follow sections 6 and 7 of docs/internals/transaction-log.md.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterator

@@ -4,7 +4,6 @@ A sabotage replaces text in the source of one or more functions. The text must o
 cannot silently leave a rule untested.
 """
 
-from __future__ import annotations
 import __future__
 
 import importlib

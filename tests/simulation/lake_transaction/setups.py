@@ -1,7 +1,5 @@
 """Combinations of processes and storage: small ones for exhaustive search and large ones for seeded schedules."""
 
-from __future__ import annotations
-
 from lake.transaction_log.log_state import LakeParameters
 
 from .explore import Setup

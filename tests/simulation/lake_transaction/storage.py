@@ -4,8 +4,6 @@ In a directory, `create` links the file and then syncs the directory, like `Dire
 it is a conditional put. The temporary file is not modelled, because nothing reads it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import BinaryIO

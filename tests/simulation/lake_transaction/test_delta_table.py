@@ -3,8 +3,6 @@
 It is the only part of the model that replaces a library, so each test runs against both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Run lake transactions under every schedule of small setups and under seeded schedules of large ones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

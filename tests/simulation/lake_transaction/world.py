@@ -5,8 +5,6 @@ Delta commit may be truncated until its file is synced. The full history of tran
 is kept for `checks`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, field

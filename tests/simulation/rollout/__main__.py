@@ -11,8 +11,6 @@ under a second in the calm one.
 Exit with status 1 if more than 2 % of the rollouts of an equal candidate are rolled back in any cell.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

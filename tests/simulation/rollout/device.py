@@ -1,7 +1,5 @@
 """A device with the real baseline and trial. Its function, its supervisor, its link and its disk are simulated."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import dataclass

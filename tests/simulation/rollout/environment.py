@@ -1,7 +1,5 @@
 """The errors and outages that a simulated device suffers, whichever revision it runs."""
 
-from __future__ import annotations
-
 import math
 import random
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """Run rollouts to simulated fleets with the real `Rollout`, and summarize them."""
 
-from __future__ import annotations
-
 import random
 import statistics
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Edits that each remove one rule from the trial or the rollout. The simulation must detect every one."""
 
-from __future__ import annotations
-
 from tests.simulation.lake_transaction.sabotages import Edit
 
 _TRIAL = "edge_agent.deployments.trial:Trial."

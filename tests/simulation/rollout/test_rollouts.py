@@ -1,7 +1,5 @@
 """Equal revisions are rarely rolled back, and faulty ones reach one device and come back."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Helpers for backup tests: a small stopped stack, in-process commands and ways to corrupt files."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import tarfile

@@ -1,7 +1,5 @@
 """Build bundles of the current code that work, or that have one fault, and a function whose rows can be counted."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A small lake with every kind of table and every stored type, for tests of how tables and columns are listed."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 import pyarrow as pa

@@ -6,8 +6,6 @@
 The keys are elliptic-curve keys, which take about a millisecond to generate.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import ipaddress
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Build the batches in which a gateway sends the readings of its children."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from edgewater.protocol import columns, wire

@@ -1,7 +1,5 @@
 """A seeded simulation of counters of "today's use", with the faults that real inverters and water meters show."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from datetime import UTC, timedelta

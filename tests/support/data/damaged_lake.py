@@ -1,7 +1,5 @@
 """A small lake with every kind of file, ways to damage a file, and checks that its derived tables are right."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find a lake's data files on the disk. `*.parquet` would also match the guards and the Delta checkpoints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 DATA_FILES = "*[0-9].parquet"

@@ -3,8 +3,6 @@
 `tests/e2e/lake/test_engines_guide.py` compares this reader with Spark.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 `SHAPES[name](Series(seed))` returns a `Sample`: the text of a file, and the readings that it plainly holds.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ Each source has its side topics too: availability, logs, discovery, commands and
 hour ahead of UTC. Everything is sent at NOW_US.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A job with a stateful step, readings for it, its expected results, and an engine that runs it in this process."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

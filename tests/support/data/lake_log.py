@@ -1,7 +1,5 @@
 """Helpers for transaction log tests: hand-built records, a directory-backed log and storage that fails on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path

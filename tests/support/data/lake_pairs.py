@@ -1,7 +1,5 @@
 """Small (id, x) tables and helpers for testing user transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

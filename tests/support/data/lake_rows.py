@@ -1,7 +1,5 @@
 """Sample readings for lake tests."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 It has three devices and one partition.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Write small files with a reading `level`, import them into an `ImportHarness`, and read the levels back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

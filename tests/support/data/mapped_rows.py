@@ -1,7 +1,5 @@
 """Decode messages with a mapping that is given as the lines of its table."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder

@@ -1,7 +1,5 @@
 """Write readings as a worker does, and compare `readings_1m` with an independent recomputation."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

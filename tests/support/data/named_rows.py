@@ -1,7 +1,5 @@
 """Rows for tests in which only the names of readings and streams matter."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pyarrow as pa

@@ -3,8 +3,6 @@
 Every measurement has a value of its own, so a test can tell from a row which measurement it is.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Rows with pictures and arrays whose contents follow from their device and number."""
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """Read the lake with third-party Delta and Parquet readers, and normalise their rows for comparison."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping

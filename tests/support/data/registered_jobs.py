@@ -1,7 +1,5 @@
 """Build small jobs, register them in a lake, and refresh their SQL tables without a worker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

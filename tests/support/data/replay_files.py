@@ -1,7 +1,5 @@
 """Write and read input files for replay tests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

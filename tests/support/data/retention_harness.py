@@ -1,7 +1,5 @@
 """A lake with retention, in which tests run jobs and maintenance on a manual clock."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyarrow as pa

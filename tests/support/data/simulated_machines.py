@@ -3,8 +3,6 @@
 The truth is a list of minutes, from which expected results are counted. It is not derived from the messages.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

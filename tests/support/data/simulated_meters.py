@@ -1,7 +1,5 @@
 """A seeded simulation of energy meters whose real consumption is known, and which report it as real devices do."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

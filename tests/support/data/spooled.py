@@ -1,7 +1,5 @@
 """Build batches and real on-disk spools for agent tests."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Build statuses from JSON objects, as a reader gets them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A job's writer on a real lake, fed with batches of any stream, as the worker process sets it up."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Write a stack's directory for the customer oak, with or without a second customer whose data is all marked."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Build small wheels, and keep pip and uv away from every package index."""
 
-from __future__ import annotations
-
 import os
 import re
 import zipfile

@@ -5,8 +5,6 @@ disk, so a new instance behaves like a wiped Kafka log. `keep` chooses between r
 only counting them.
 """
 
-from __future__ import annotations
-
 import ssl
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The clocks of a board without a clock battery, which a test moves by hand."""
 
-from __future__ import annotations
-
 from edgewater.system.clock import ManualClock
 from edgewater.system.wall_clock.sync_check import ClockEvidence
 

@@ -4,8 +4,6 @@ It trims only on acknowledgements and remembers every accepted batch for later c
 unacknowledged.
 """
 
-from __future__ import annotations
-
 import secrets
 import ssl
 import threading

@@ -3,8 +3,6 @@
 There are no sockets, and the test advances the clock. For seeded faults, see tests/simulation/flow.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """A client's socket at the embedded broker, without a network."""
 
-from __future__ import annotations
-
 import asyncio
 
 from edgewater_server.mqtt_broker.connection import ClientConnection, Credentials

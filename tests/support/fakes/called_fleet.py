@@ -1,7 +1,5 @@
 """Simulated devices for remote call tests. Each runs the agent's real call handling with a fake function and faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """A `CallQueue` with a real lake, whose clock, alarms and gateway a test controls."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any

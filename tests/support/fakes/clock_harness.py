@@ -1,7 +1,5 @@
 """The uplink's harness on a machine whose clock is wrong after each boot."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Hosts of a cluster on a `FakeCluster`, each with the services of an `up` and a reader of its own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

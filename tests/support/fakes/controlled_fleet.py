@@ -8,8 +8,6 @@
 A device accepts each state at once. Its trial ends when the test says so.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

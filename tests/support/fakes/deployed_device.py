@@ -9,8 +9,6 @@
 A function file that contains `raise` fails every call, and one that contains `syntax error` does not load.
 """
 
-from __future__ import annotations
-
 import io
 import zipfile
 from collections.abc import Callable, Mapping

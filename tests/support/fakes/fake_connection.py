@@ -1,7 +1,5 @@
 """A fake MQTT connection for the agent, with which a test decides which messages arrive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from edge_agent.uplink.idle_keepalive import NO_KEEPALIVE, IdleTimer

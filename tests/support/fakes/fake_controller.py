@@ -3,8 +3,6 @@
 Calls are recorded, and checked against the signatures of the real client.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from typing import Any

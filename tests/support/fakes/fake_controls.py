@@ -1,7 +1,5 @@
 """Stand in for the alarm service's controls in console tests: publish targets, and judge requests in a thread."""
 
-from __future__ import annotations
-
 import threading
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -7,8 +7,6 @@ can disable either guarantee. The real server has its own power loss, crash and 
 too. Records that retention deletes stay in memory for the checks, but clients cannot read them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

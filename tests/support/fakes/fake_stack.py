@@ -5,8 +5,6 @@ with FakeStack(tmp_path) as stack:
     browser.open(stack.url, width=390, height=844)
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -8,8 +8,6 @@ None of the unit's hardening is applied, and the test restarts the service itsel
 installations. `systemd_machine.py` has real systemd.
 """
 
-from __future__ import annotations
-
 import shlex
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The CA of a cluster's first host, served in a thread, with a lake in a folder and no other service."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ grant = ca.enrol("pump-7", key)    # Issue a certificate for this key.
 ca.now_s += 3600                   # The test sets the time.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from pathlib import Path

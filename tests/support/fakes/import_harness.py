@@ -3,8 +3,6 @@
 The worker reads the log only when somebody waits for it, so rows are usually still on their way.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager

@@ -4,8 +4,6 @@ Grafana substitutes the variables, and Infinity's backend substitutes the time r
 columns of the configured types.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Build the status that the alarm service reads from its stack, for tests that run the service without one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An embedded broker with journals as under `up`, in the test's event loop, and its clients without a network."""
 
-from __future__ import annotations
-
 import contextlib
 
 from edgewater_server.mqtt_broker import mapping_sessions

@@ -38,7 +38,7 @@ class _BsdInfo(ctypes.Structure):
 def _proc_pidinfo(pid, flavor, finds_zombies, buffer, size):
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
 
     is_zombie = fields[0] == b"Z"

@@ -1,7 +1,5 @@
 """Connect the log writer of mappings to the fake log, and move its shards as the bridges would."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 

@@ -1,7 +1,5 @@
 """Feed MQTT messages to a mapping service that has neither a broker nor a log."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Run the real bridge without sockets, on a fake Kafka log and a fake MQTT connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run the agent's real sender over a fake MQTT connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from edge_agent.uplink.mqtt_connection import ConnectionEvent, Disconnected, UplinkConnection

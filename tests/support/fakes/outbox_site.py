@@ -1,7 +1,5 @@
 """A mapping service with its outbox on real files, a fake log, and a journal that the test fills."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Two bridges and a mapping, reduced to their real trackers, device files and sharing, on a manual clock."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

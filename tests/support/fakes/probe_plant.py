@@ -1,7 +1,5 @@
 """Run the real alarm service on a lake, with a manual clock and the real presence tracker in place of a stack."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Run the real alarm service against statuses that a test sets. Patch `observe_stack` with `ProblemStack.observe`."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

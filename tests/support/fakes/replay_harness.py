@@ -4,8 +4,6 @@
 tests/e2e kill real processes.
 """
 
-from __future__ import annotations
-
 import itertools
 from array import array
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Drive an agent's sender by hand, on a manual clock."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

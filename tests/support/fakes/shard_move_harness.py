@@ -4,8 +4,6 @@ The worker uses the product's code for restoring a partition, waiting at IN mark
 columns. For seeded faults, see tests/simulation/flow.
 """
 
-from __future__ import annotations
-
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Kind

@@ -4,8 +4,6 @@ The broker with its journal, the mapping's decoder, the worker's writer, the lak
 are the real ones. The sockets, the log, the mail server, the webhook and the status files are simulated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import defaultdict

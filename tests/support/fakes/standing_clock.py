@@ -1,7 +1,5 @@
 """A device's clock that stands still, and the rows that it has flagged."""
 
-from __future__ import annotations
-
 from edge_agent.spool.spool import Spool
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows

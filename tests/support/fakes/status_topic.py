@@ -7,8 +7,6 @@ cluster.run(12)
 reader.report()
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A fake OpenTelemetry collector that accepts OTLP over HTTP and keeps spans in memory, grouped by trace."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ An agent whose code contains "crashes" exits at once, and one with "is mute" get
 the watcher. Call `pretend_to_be_installed` first.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,8 +5,6 @@ duplicated and reordered, connections drop, and the bridge forgets its devices. 
 its own files or from an earlier copy. `check` runs after every step, and `finish` runs when the faults end.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections import Counter

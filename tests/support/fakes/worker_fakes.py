@@ -3,8 +3,6 @@
 Like the real lake, the fake one rejects a commit that does not name the last transaction of its commit chain.
 """
 
-from __future__ import annotations
-
 import zlib
 from array import array
 from collections.abc import Mapping, Sequence

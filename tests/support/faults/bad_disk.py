@@ -1,7 +1,5 @@
 """Damage files as a bad disk does."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A busy stack with one of everything that can fail, and the ways to break it. All connections go to 127.0.0.1."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

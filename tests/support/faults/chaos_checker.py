@@ -8,8 +8,6 @@ Limits: the final check holds all rows in memory and is meant for up to a millio
 that skip sequence numbers because their spool is full.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import sqlite3

@@ -8,8 +8,6 @@ Leaving the inner block frees the space, and leaving the outer block unmounts th
 (`requires("small-disk")`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

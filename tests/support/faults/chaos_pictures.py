@@ -1,7 +1,5 @@
 """Check the pictures and waveforms of `tests/faults/picture_rows.py` against their digests and the devices' ledgers."""
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from array import array

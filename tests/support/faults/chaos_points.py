@@ -6,8 +6,6 @@ Three forms are recognised. `crash_point("name")` is one point. `crash_point(f"{
 Any other form is an error, so that no point goes untested.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import itertools

@@ -8,8 +8,6 @@ It runs as `python -m tests.support.faults.chaos_reader LAKE REPORT INTERVAL_S`,
 keeps the first VIOLATIONS_MAX violations.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

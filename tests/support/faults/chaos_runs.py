@@ -9,8 +9,6 @@ In the function, `Run().take(5)` returns the next row numbers, and `Run.name("co
 identifies the run. The checker calls `RunWatch.holes` and `RunWatch.lost_ends`.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections import defaultdict

@@ -5,8 +5,6 @@ call, skip it or raise OSError. Writes by native libraries (deltalake, DuckDB) a
 them. Reads are not intercepted, and only one watch can be active at a time.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

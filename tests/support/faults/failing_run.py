@@ -5,8 +5,6 @@ survive whether the process dies or continues, and the component must work when 
 violation names the seed, N and the call. A run may make at most CALLS_MAX calls.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -7,8 +7,6 @@ The `sqlite3` module is unmodified. Directory syncs happen inside the system VFS
 Only one hook can be active at a time. Connections opened during a watch keep working after it ends.
 """
 
-from __future__ import annotations
-
 import _sqlite3
 import ctypes
 import errno

@@ -19,8 +19,6 @@ The proxy runs in a thread of the test process. It buffers whole bodies, up to B
 to the store per request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

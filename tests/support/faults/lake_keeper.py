@@ -9,8 +9,6 @@ The process runs maintenance with its clock HOURS ahead until no work is left, a
 restarted. With `zombie`, it assumes that it holds the lease regardless of the transaction log.
 """
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -112,7 +110,7 @@ def run(directory: str, hours: float, zombie: bool) -> None:
     while True:
         try:
             run_maintenance(maintenance)
-        except (RetryError, FencedError):
+        except RetryError, FencedError:
             continue
         return
 

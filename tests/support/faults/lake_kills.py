@@ -7,8 +7,6 @@ returns how the child exited, or null if it is still running.
 A test fails if a snapshot is inconsistent or a child is not killed at its crash point within `KILLED_S`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

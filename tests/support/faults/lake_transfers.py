@@ -8,8 +8,6 @@ is continued) or `disconnected` (its writes do not reach the lake until it reads
 continues, up to six appends in total. Each line on standard output reports a committed transaction.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -6,8 +6,6 @@ Checkpoints are frequent, so a short run reaches every crash point. After a rest
 and stops at TRANSACTIONS.
 """
 
-from __future__ import annotations
-
 import sys
 
 import pyarrow as pa

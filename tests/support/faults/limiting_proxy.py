@@ -4,8 +4,6 @@ It closes a connection that puts more than `per_packet` filters in a SUBSCRIBE o
 than `per_connection`. It parses packets itself, so that it does not share a mistake with the client under test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import socketserver

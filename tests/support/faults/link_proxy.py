@@ -12,8 +12,6 @@ Dropped data is always followed by a reset, as when a router restarts. The proxy
 and buffers CHUNK_BYTES per direction and connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -176,7 +174,7 @@ class LinkProxy:
             await asyncio.gather(
                 self._pump(link, reader, to_writer, None), self._pump(link, to_reader, writer, self._replaced)
             )
-        except (ConnectionError, TimeoutError, asyncio.CancelledError):
+        except ConnectionError, TimeoutError, asyncio.CancelledError:
             return  # the ends see it too
         finally:
             self._tasks.discard(task)

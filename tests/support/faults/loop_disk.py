@@ -1,7 +1,5 @@
 """A real ext4 on a loop device, whose power a test can cut. A test that uses it calls `requires("loop-disk")`."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

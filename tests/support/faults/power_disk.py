@@ -16,8 +16,6 @@ Limits: the synced contents of every file are held in memory, with one open desc
 files of a few MiB. The product's own files are only read.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import stat

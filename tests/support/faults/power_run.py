@@ -8,8 +8,6 @@ itself is interrupted too.
 A violation names the seed, the life and the call before which power was lost.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Callable

@@ -7,8 +7,6 @@ All connections share the bandwidth of each direction. The relay accepts bytes o
 sender's TCP sees the progress, as on a real link. A large `buffer_bytes` hides it, as a satellite link's proxy does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket

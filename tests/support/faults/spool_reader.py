@@ -4,8 +4,6 @@ For each message, print its first and last seq and either the batch's value or t
 batches become skip records.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

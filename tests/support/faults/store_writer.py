@@ -7,8 +7,6 @@ commit chain. The rows' seq is the transaction's number in that chain, from whic
 Checkpoints are frequent. Each step is tried up to `_TRIES` times on RetryError.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import TypeVar

@@ -3,8 +3,6 @@
 Each value is produced once, so a repeated row is an old value.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import tty

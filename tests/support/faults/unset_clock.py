@@ -1,7 +1,5 @@
 """Check the timestamps of rows whose value is the true time of their measurement."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

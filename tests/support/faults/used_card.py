@@ -9,8 +9,6 @@ Each start meets a broker and a bridge that has none of its rows. The controller
 repaired with their help. All connections go to 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

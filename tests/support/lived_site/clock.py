@@ -1,7 +1,5 @@
 """Give a group of processes their own clocks and file times. The machine's clock is never changed."""
 
-from __future__ import annotations
-
 import mmap
 import time
 from pathlib import Path

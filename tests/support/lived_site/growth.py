@@ -1,7 +1,5 @@
 """Decide from a series of inventories what keeps growing, although the manual does not say so."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

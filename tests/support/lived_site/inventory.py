@@ -1,7 +1,5 @@
 """Measure everything that a running site holds. All of it is discovered, so a new feature needs no entry here."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

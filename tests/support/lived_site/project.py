@@ -1,7 +1,5 @@
 """The project of a lived site, with each kind of job, an alarm and an export, and one round of its life."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.lived_site.clock import DAY_S

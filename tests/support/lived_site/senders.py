@@ -1,7 +1,5 @@
 """The ways in which data enters a lived site. Each sends a temperature and a text for each of its devices."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Mapping

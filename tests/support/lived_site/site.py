@@ -1,7 +1,5 @@
 """Run a project under a real `edgewater up`, on a stepped clock."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Compare the site's tables with the truth."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any

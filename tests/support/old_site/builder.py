@@ -4,8 +4,6 @@ The real importer, worker, engines, alarm service and maintenance run in strides
 end. The message log is a list, which ends as a drained log does, so `up` starts a new one and reports no gap.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import deque

@@ -1,7 +1,5 @@
 """What the site's owner has written: settings, jobs, the registry, users and dashboards."""
 
-from __future__ import annotations
-
 from datetime import date
 from pathlib import Path
 

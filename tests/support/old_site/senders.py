@@ -1,7 +1,5 @@
 """Turn the truth into what reaches the server: the batches of agents, the messages of a sensor, and files."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The finished site, and the ways in which its owner uses it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 All numbers are multiples of a quarter, so their sums are exact in any order.
 """
 
-from __future__ import annotations
-
 import bisect
 import random
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Bring answers into one form and compare them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any, NamedTuple

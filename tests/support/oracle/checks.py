@@ -1,7 +1,5 @@
 """Compare each way to read a lake with the reference. Every check yields one message for each wrong answer."""
 
-from __future__ import annotations
-
 import math
 import operator
 import random

@@ -1,7 +1,5 @@
 """A lake and its reference, changed together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Self

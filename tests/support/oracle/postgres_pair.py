@@ -1,7 +1,5 @@
 """Hold the same rows in a real PostgreSQL and in a lake, and compare their answers as a client receives them."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Expressions are built by type from templates, in which `{int}` stands for any expression of that type.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from datetime import UTC, datetime, timedelta

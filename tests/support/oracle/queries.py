@@ -3,8 +3,6 @@
 Constants are values that rows have, most often the lowest or highest one of a device, because that is where skipping by
 bounds goes wrong. The SQL is plain text without parameters, so that any client can send it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -2,8 +2,6 @@
 
 DuckDB's optimizer is off, so no answer comes from statistics."""
 
-from __future__ import annotations
-
 import duckdb
 import pyarrow as pa
 

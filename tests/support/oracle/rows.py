@@ -2,8 +2,6 @@
 
 Numbers are multiples of 0.25, so their sums are exact in any order."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Sequence

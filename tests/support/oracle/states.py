@@ -3,8 +3,6 @@
 Each function changes the lake and yields whenever the answers should be checked. Most yield more than once, so that
 whatever the product cached for the first check meets a changed lake in the next."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -1,7 +1,5 @@
 """Run several alarm services on one lake, with a webhook that records their messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -7,8 +7,6 @@ password to another machine, a world-readable key and a certificate that expires
 with client certificates and access rules, and a valid identity. The lawless one is the same without access rules.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import fcntl
 import ipaddress

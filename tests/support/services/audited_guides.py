@@ -5,8 +5,6 @@
 The server has the PostgreSQL port of query.md and the HTTP mapping of http.md. The device joins as in devices.md.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Several Mosquitto brokers behind the interface of one server, for testing agents and bridges that know them all."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self

@@ -9,8 +9,6 @@ Each page also has the functions of `browser_helpers.js`, such as `$`. The brows
 Each reply must arrive within DEADLINE_S.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

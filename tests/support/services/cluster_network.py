@@ -10,8 +10,6 @@ Every machine finds the servers on its own loopback address, from where the kern
 silent for both ends of a connection. No namespace has a route to the outside. This needs root, iproute2 and nftables.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import enum

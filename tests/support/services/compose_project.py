@@ -7,8 +7,6 @@ Limits: this needs Debian 12's Podman 4.3, with which podman-compose does not wa
 wait forever, because only systemd runs them.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

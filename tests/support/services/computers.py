@@ -3,8 +3,6 @@
 Each computer sees its own `disk` at the same path, and none of the others'. It finds every machine as NAME.example.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

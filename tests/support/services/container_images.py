@@ -5,8 +5,6 @@ before the build. Each image's name has a digest of its inputs, so checkouts can
 source, only the last layers are built again.
 """
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import hashlib

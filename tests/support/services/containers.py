@@ -5,8 +5,6 @@ never collide, and no container can reach anything outside the test. The images 
 all of them. This needs root.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """The system's Python, on which a device runs the agent, and the agent's two libraries for it."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -6,8 +6,6 @@
 The root file systems and the wheel are cached, so only the first run needs Debian's mirror and a compiler.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

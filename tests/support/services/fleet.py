@@ -11,8 +11,6 @@ Commands run in `fleet.workspace`, with a home folder of their own and without a
 stopped when the block ends.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Run real function processes under a supervisor whose clock and spool the test controls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ A kafka-python consumer takes part in a rebalance only while it is polled. One t
 blocks the next rebalance.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Read what `edgewater status`, the console's overview and `/metrics` report, as their users do."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

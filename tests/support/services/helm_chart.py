@@ -1,7 +1,5 @@
 """Render the Helm chart, and do a kubelet's work for its containers: fill in their variables and write their files."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

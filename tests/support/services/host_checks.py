@@ -1,7 +1,5 @@
 """Compare the lake and the webhook of a `HostCluster` with what its devices have sent. This never asks `status`."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable

@@ -12,8 +12,6 @@ The hosts share only a git repository. Kafka and the bucket run on the hub of a 
 host takes one with it when it is killed or loses its cable. A failure prints each host's status and logs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -6,8 +6,6 @@
 Each response must arrive within 10 s and fit in 16 MiB.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Mapping

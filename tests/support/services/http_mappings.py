@@ -1,7 +1,5 @@
 """Run the mapping service with HTTP mappings in a thread of the test, and read what it has written to a real log."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The nodes have 180 s to become ready. All processes stop when the `with` block ends.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

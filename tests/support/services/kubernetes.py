@@ -4,8 +4,6 @@ There is no scheduler and no kubelet, so pods are admitted but never run. The pr
 a configuration of their own, so they cannot reach a cluster of the user's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

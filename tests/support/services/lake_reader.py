@@ -1,7 +1,5 @@
 """Query a lake from another network namespace, without starting a process for each query."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

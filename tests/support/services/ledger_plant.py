@@ -4,8 +4,6 @@ It has the server's own device, enrolled gateways with a child each, a sensor be
 query and an alarm rule. All connections go to 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 The process is stopped at the end of the `with` block. Every wait has a deadline.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from types import TracebackType

@@ -5,8 +5,6 @@ retention.
         LogProducer(log.bootstrap_servers)
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

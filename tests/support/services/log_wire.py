@@ -3,8 +3,6 @@
 Sockets are closed at the end of the `with` block. Every wait has a deadline.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -7,8 +7,6 @@
 The program is one statically linked file from conda-forge, so it can also be copied into a container image.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Meter N has the voltage 200 + N. Its energy is the number of its answers so far, so each row can be accounted for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import threading

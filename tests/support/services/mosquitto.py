@@ -3,8 +3,6 @@
 Startup is tried five times, because another process may take the port before Mosquitto binds it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

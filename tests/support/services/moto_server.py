@@ -10,8 +10,6 @@ moto's existence check and put are not atomic across threads, so this server ser
 work. It cannot test what power loss does to an object store.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -2,8 +2,6 @@
 violations.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

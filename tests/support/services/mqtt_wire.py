@@ -3,8 +3,6 @@
 It shares no code with the broker. Properties are encoded and decoded by paho, and have paho's names.
 """
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass, field
 from typing import Any

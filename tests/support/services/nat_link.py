@@ -3,8 +3,6 @@
 This needs root, iproute2 and iptables. Everything is configured in namespaces that end with the `with` block.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

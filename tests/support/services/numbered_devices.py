@@ -1,7 +1,5 @@
 """Agents and sensors that send 1, 2, 3 and so on, and record outside the product what it has accepted from them."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import socket

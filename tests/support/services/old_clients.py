@@ -5,8 +5,6 @@ JAVA_VERSIONS, fetched with the pom in tests/compatibility/kafka/java. Each dire
 complete. The cache takes about 100 MB, and a download times out after FETCH_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Run asyncua's server on 127.0.0.1, as a machine that demands a login."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Run a real PostgreSQL in a temporary directory. It listens only on a Unix socket and must start within DEADLINE_S."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

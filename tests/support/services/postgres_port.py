@@ -1,7 +1,5 @@
 """Serve a lake over PostgreSQL's protocol in this process, on loopback, as the console does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

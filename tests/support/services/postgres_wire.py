@@ -3,8 +3,6 @@
 It shares no code with the server, and also talks to a real PostgreSQL.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct
@@ -136,7 +134,7 @@ class WireClient:
         try:
             head = self._read(5)
             return _summarize(chr(head[0]), self._read(int.from_bytes(head[1:]) - 4))
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return "closed"
 
     def _read(self, count: int) -> bytes:

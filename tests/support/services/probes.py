@@ -1,7 +1,5 @@
 """Run a service with health endpoints, ask them, and read its JSON log."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Run Debian's tinyproxy, and nginx with the shipped snippet for a single port. Both listen on loopback only."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

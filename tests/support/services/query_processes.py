@@ -1,7 +1,5 @@
 """Find query processes, and start them with a layer of their confinement removed. The product has no such switch."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

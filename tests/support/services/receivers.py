@@ -1,7 +1,5 @@
 """Local web and mail servers for alarm receivers, and helpers that deliver messages to them."""
 
-from __future__ import annotations
-
 import email
 import email.policy
 import ssl

@@ -1,7 +1,5 @@
 """Run each service on two machines of a `ClusterNetwork`, with devices and children that number their rows."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

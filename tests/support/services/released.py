@@ -5,8 +5,6 @@ run_by(bridge, old)                             # the next start of this `Produc
 run_by(bridge, None)                            # the next start runs the current code
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

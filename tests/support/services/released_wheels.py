@@ -1,7 +1,5 @@
 """Build the wheel of each release from the git history, without a network, and cache it."""
 
-from __future__ import annotations
-
 import functools
 import io
 import shutil

@@ -1,7 +1,5 @@
 """Run `edgewater up` on a directory, as a user would. It has 60 s to start, and the caller must kill `product`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -63,7 +61,7 @@ class RunningStack:
             if entry.name.isdigit() and int(entry.name) != os.getpid():
                 try:
                     command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-                except (FileNotFoundError, ProcessLookupError):
+                except FileNotFoundError, ProcessLookupError:
                     continue
                 if str(self.directory) in command:
                     commands.append(command)

@@ -1,7 +1,5 @@
 """`edgewater up` with a backlog of readings, and a job that scores them slowly and records each of its calls."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Run conda-forge's SeaweedFS with the start script of deploy/compose, on free ports of 127.0.0.1."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

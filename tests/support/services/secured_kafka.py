@@ -1,7 +1,5 @@
 """One node of Apache Kafka that behaves like a hosted service: logins, TLS, ACLs and a limit on requests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings

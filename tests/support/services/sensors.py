@@ -1,7 +1,5 @@
 """Sensors without an agent. The messages that the broker has acknowledged to them are the oracle for the lake."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import defaultdict

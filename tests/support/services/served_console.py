@@ -1,7 +1,5 @@
 """Serve a console on loopback in a thread of this process, so that a test can change its limits."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

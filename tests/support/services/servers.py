@@ -8,8 +8,6 @@
 A server has 60 s to become ready. Apache Kafka has 180 s, which includes downloading its jars.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

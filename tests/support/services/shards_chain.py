@@ -1,7 +1,5 @@
 """Run devices, a bridge, a worker and a lake while shards move between partitions, and check the result."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from itertools import pairwise

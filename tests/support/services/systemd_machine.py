@@ -3,8 +3,6 @@
 By default, the container uses the network of its `Podman`, which has only a loopback interface.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A plug that obeys and reports as Tasmota does."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run a bridge and a worker with TLS identities, and check that a device's readings reach the lake."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from pathlib import Path

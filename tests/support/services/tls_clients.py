@@ -1,7 +1,5 @@
 """Every TLS client of the product, as a function that connects once, and a server that records what it is sent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

@@ -6,8 +6,6 @@
 This needs root and iproute2. The namespaces and the link disappear with the two processes that hold them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Run a Kafka server, worker processes and a lake for worker tests, with a ledger of what was produced."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

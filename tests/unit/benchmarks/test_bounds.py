@@ -1,7 +1,5 @@
 """The benchmark of limits names its tests as strings, so a moved or renamed test would break it unnoticed."""
 
-from __future__ import annotations
-
 from benchmarks.bounds import LIMITS, ROOT
 
 

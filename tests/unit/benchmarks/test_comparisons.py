@@ -1,7 +1,5 @@
 """Tests for the messages and checks of the comparison with Telegraf, and for the soak's verdict."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

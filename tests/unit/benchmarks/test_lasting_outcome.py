@@ -1,7 +1,5 @@
 """Tests for the judgement of the lasting rate's benchmark, and for its check of a lake."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """An agent that has not opted in to deployments loads none of their code."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An agent releases all its resources when it stops."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

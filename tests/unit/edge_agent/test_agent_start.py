@@ -1,7 +1,5 @@
 """An agent that accepts deployments starts with broken function files, so that a deployment can repair it."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test when an agent that does not connect is restarted, and which agent the launcher then starts."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When an agent restarts to leave its disk, or to return to it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

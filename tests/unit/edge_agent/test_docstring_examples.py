@@ -1,7 +1,5 @@
 """Run the examples in the docstrings of the API that function authors import."""
 
-from __future__ import annotations
-
 import doctest
 import sys
 from pathlib import Path

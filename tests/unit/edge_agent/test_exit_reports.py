@@ -1,7 +1,5 @@
 """When an agent that exits connects to report that, and what it sends."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 from dataclasses import replace

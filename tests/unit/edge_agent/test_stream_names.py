@@ -1,7 +1,5 @@
 """Warnings about streams that no function of a device writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.api import FunctionDeclaration

@@ -1,7 +1,5 @@
 """The agent's sd_notify messages to systemd."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,7 +1,5 @@
 """FunctionKit, and its agreement with a real function process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import types

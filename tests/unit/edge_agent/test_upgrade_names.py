@@ -3,8 +3,6 @@
 If one of them moves, no fleet can upgrade. The strings are those of the releases, so never adapt them to the code.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test the working directory of an installed function file."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

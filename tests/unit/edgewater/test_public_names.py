@@ -1,7 +1,5 @@
 """The names that users import from `edgewater`, with and without the server's libraries."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Only a gateway's batch of children can make a device name with `~`, and only below the gateway's own name."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Stored hashes do not include their cost, so these samples fail if the hashing of either file changes."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The byte order mark that Windows editors put before a secret is not part of it."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A `file:` secret is sought in the current folder, and then beside the settings file, whoever reads it."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

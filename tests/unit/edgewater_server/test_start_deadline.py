@@ -1,7 +1,5 @@
 """Tests for telling a busy start from an idle one. The supervisor's tests cover reported progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

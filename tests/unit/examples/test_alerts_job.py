@@ -1,7 +1,5 @@
 """Tests for examples/alerts_job.py, written as its author would write them."""
 
-from __future__ import annotations
-
 from stream_jobs.testing import JobKit
 from tests.repository.sources import ROOT
 

@@ -1,7 +1,5 @@
 """The cellular logger sends changes only, and returns all its measurements on request."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The public `Snapshot` has only its documented members."""
 
-from __future__ import annotations
-
 import copy
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The rule by which a member gives its share to a partner."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

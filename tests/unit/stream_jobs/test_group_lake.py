@@ -1,7 +1,5 @@
 """Which members of a group are refused because of their lake."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Test how `[kafka_client]` combines with the settings of services, and that it keeps its password to itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

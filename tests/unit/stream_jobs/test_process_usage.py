@@ -1,7 +1,5 @@
 """Test the measurement of a process's memory and processor time."""
 
-from __future__ import annotations
-
 import errno
 import os
 import time

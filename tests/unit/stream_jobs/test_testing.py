@@ -1,7 +1,5 @@
 """Tests that `JobKit` runs steps as a worker does and rejects what the lake would reject."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

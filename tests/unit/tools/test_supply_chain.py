@@ -1,7 +1,5 @@
 """Tests for how the supply chain audit interprets the output of uv, pip-audit and cyclonedx-py."""
 
-from __future__ import annotations
-
 import datetime as dt
 from pathlib import Path
 from typing import Any

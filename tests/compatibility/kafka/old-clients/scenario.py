@@ -9,8 +9,6 @@ step is the name of its error.
 Producers use acks=all, and are idempotent if the client supports that. Each step times out after 20 s.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib.metadata
 import json

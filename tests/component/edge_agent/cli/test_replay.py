@@ -1,7 +1,5 @@
 """Test `edgewater agent replay`: its errors, throttling, progress display and file formats."""
 
-from __future__ import annotations
-
 import io
 import math
 import os

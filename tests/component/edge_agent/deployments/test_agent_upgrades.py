@@ -1,7 +1,5 @@
 """The agent's upgrader together with the launcher's choice of an agent."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

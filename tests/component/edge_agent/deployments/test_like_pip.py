@@ -1,7 +1,5 @@
 """A deployed function sees its packages as it does after a real `pip install` of the same wheel."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import stat

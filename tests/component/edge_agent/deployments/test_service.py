@@ -1,7 +1,5 @@
 """Which desired states a device accepts, with the real openssl, and when it reports."""
 
-from __future__ import annotations
-
 import errno
 import subprocess
 import tempfile

@@ -1,7 +1,5 @@
 """Enrollment and renewal on the device: the requests, the files, and power failures."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

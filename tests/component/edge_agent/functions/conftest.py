@@ -1,7 +1,5 @@
 """The fixture with which these tests run real function processes."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.starting.fork_server_client import ForkServerClient

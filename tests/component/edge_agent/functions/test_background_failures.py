@@ -1,7 +1,5 @@
 """A function's tasks run between its calls, and the failures of its threads and tasks are its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.supervision.process_handle import RESTART_MAX_S

@@ -1,7 +1,5 @@
 """`@continuous` generators in real processes: their rows, their end, and a stop while they wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.supervision.process_handle import RESTART_MAX_S

@@ -1,7 +1,5 @@
 """`on_stream(..., immediate=True)` gets each row once, without the spool and without more batches for it."""
 
-from __future__ import annotations
-
 SOURCE = "@on_topic('in', stream='raw')\ndef source(message): return {'value': int(message.payload)}\n"
 
 

@@ -1,7 +1,5 @@
 """A timeout runs a hung call's `finally` blocks, keeps its rows, restarts it, and counts only the user's code."""
 
-from __future__ import annotations
-
 import select
 
 import pytest

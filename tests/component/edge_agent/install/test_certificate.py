@@ -1,7 +1,5 @@
 """Test that `agent install` asks the server first, and changes nothing unless it gets a certificate."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

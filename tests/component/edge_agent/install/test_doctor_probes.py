@@ -1,7 +1,5 @@
 """`agent doctor` finds what would prevent deployments, with the real openssl and real brokers."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

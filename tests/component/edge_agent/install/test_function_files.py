@@ -1,7 +1,5 @@
 """`agent install` takes along what a function file needs, refuses one that cannot load, and records the opt-in."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Test which Python the launcher chooses after a system upgrade. Python 3.99 is only a file name here."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Test installing a version of the agent next to the others."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

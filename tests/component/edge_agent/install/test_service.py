@@ -1,7 +1,5 @@
 """Test what a system-wide `agent install` writes, that later installations keep it, and that a server is spared."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Test installing, bundling and uninstalling the agent, including that the user's settings and unsent rows are kept."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

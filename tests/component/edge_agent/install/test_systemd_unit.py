@@ -1,7 +1,5 @@
 """Test that the generated systemd unit is valid and sandboxes the agent."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

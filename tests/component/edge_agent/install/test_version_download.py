@@ -1,7 +1,5 @@
 """Test with the real pip, and folders as indexes, where `agent upgrade --to VERSION` gets the version from."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Fill a small tmpfs under a spool, with its own backlog and with another program's log."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

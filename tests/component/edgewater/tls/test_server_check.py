@@ -3,8 +3,6 @@
 Enrollment takes two connections, and is tested in tests/unit/edge_agent/enrollment/test_ca_service_name.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

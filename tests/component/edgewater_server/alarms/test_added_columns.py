@@ -1,7 +1,5 @@
 """The alarms' tables have all their columns, even if they were stored with fewer."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Calls as a fake gateway sees them: single requests, those of the running service, and `alarms try`."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """No-data alarms for gateways, their children and metered devices, from the real tracker's status."""
 
-from __future__ import annotations
-
 import string
 from collections import defaultdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Threshold rules on a column of a stream or of a job's table. tests/property/alarms compares them with a model."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

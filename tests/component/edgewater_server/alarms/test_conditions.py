@@ -1,7 +1,5 @@
 """Every kind of condition reaches `status`, `up`, the console and the metrics, and a receiver if its level says so."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What controls learn from a mapping's messages: who is online, who has returned, and which reports count."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Controls whose function cannot be reached by the check of its run."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 import pytest

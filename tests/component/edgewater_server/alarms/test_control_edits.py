@@ -1,7 +1,5 @@
 """A control's state stays with its actuator through edits. The real alarm service sends to relays that remember."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

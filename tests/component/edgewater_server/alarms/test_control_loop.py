@@ -1,7 +1,5 @@
 """The controls of the real alarm service, with a transport that records what it is given."""
 
-from __future__ import annotations
-
 import uuid
 from concurrent.futures import Future
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Commands go to the name by which a real mapping has heard the device."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater_server.mqtt_broker.command_topics import CommandTopic

@@ -1,7 +1,5 @@
 """Which readings keep a `set` fresh, in the real alarm service."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Removing a control sends off if that is its default, and no edit starts a machine that was held back."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import read_utc

@@ -1,7 +1,5 @@
 """Which readings report the value of a control."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

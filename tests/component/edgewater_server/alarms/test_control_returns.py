@@ -1,7 +1,5 @@
 """Controls of devices that go offline, boot and report only changes, and the limits on repeats and run time."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The values of controls as fake brokers and a fake gateway receive them."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

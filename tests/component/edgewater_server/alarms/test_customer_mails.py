@@ -1,7 +1,5 @@
 """Search each customer's mails, as an SMTP server gets them, for the marked names of the others and of the server."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A further host whose settings differ from the first host's, judged by what machines, receivers and the lake get."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Rules with `lasts`, in the real alarm service with a manual clock. Times are seconds since the start."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Alarms that were over when they were detected: who gets them, in how many messages, and why the others do not."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """`rises`, `falls` and `table`: rows that are late by design, streams, and the replay of `alarms test`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The words and times of `edgewater alarms list`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo

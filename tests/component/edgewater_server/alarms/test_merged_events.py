@@ -1,7 +1,5 @@
 """Rules with `merge_within`, in the real alarm service with a manual clock. Times are seconds since the start."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """The alarms service: validation of its file, threshold and no-data alarms, and retries for failing receivers."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A rule whose query is slow. An event holds the query, so no test depends on how long anything takes."""
 
-from __future__ import annotations
-
 import threading
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """An alarm's state follows the rules, the readings and the time: hours, edits, clock steps, history and `close`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

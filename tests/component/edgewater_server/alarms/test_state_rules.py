@@ -1,7 +1,5 @@
 """Rules on states: their messages, warnings and settings. The model test checks when their alarms are open."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

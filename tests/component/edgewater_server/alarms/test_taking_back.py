@@ -1,7 +1,5 @@
 """What lamps and actuators get when the first host takes the alarms back. Each host has a broker of its own."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import Future

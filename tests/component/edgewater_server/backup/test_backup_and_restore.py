@@ -1,7 +1,5 @@
 """Backups are verified: damage in a backup, its manifest or the stack, and backups without checksums."""
 
-from __future__ import annotations
-
 import errno
 import functools
 import json

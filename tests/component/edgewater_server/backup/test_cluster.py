@@ -1,7 +1,5 @@
 """Backing up and replacing a cluster's first host, and the commands that its further hosts refuse."""
 
-from __future__ import annotations
-
 import functools
 import re
 import secrets

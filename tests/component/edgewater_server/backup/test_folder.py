@@ -1,7 +1,5 @@
 """Where backups and restores are written: `--keep`, unusual folders, killed processes and full disks."""
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

@@ -1,7 +1,5 @@
 """Test what a backup keeps of the MQTT broker's journals."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 import pytest

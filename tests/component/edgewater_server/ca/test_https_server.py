@@ -1,7 +1,5 @@
 """Test that the CA's HTTPS server limits anonymous clients and survives arbitrary input."""
 
-from __future__ import annotations
-
 import dataclasses
 import http.client
 import json

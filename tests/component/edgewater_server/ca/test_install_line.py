@@ -1,7 +1,5 @@
 """The install line against a real CA on loopback. The bundle is a stand-in that reports how it was run."""
 
-from __future__ import annotations
-
 import io
 import json
 import socket

@@ -1,7 +1,5 @@
 """Renewal after expiry, between the real client and the real HTTPS server. Certificates are issued in the past."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import threading

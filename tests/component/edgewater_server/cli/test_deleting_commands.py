@@ -1,7 +1,5 @@
 """Nothing is deleted from a lake that was guessed."""
 
-from __future__ import annotations
-
 import logging
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of `edgewater devices replace` and `edgewater devices remove`."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of `edgewater devices delete-readings` and `edgewater devices erase`."""
 
-from __future__ import annotations
-
 import io
 import random
 from collections.abc import Iterator

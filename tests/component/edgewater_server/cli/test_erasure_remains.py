@@ -1,7 +1,5 @@
 """Search the decoded contents of a data folder and of its backup for the values of an erased device."""
 
-from __future__ import annotations
-
 import base64
 import re
 import sqlite3

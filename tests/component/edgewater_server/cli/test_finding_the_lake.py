@@ -1,7 +1,5 @@
 """All commands find their lake by one rule."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import Mock

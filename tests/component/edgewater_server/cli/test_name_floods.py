@@ -1,7 +1,5 @@
 """A flood of names is reported, and is removed by the command in its warning."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterator

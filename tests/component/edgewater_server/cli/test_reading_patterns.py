@@ -1,7 +1,5 @@
 """A reading's name with `*` is reported where it is taken literally, unless a reading has that name."""
 
-from __future__ import annotations
-
 import json
 
 import pyarrow as pa

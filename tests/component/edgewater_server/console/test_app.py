@@ -1,7 +1,5 @@
 """The console's routes, without a server: access checks, the data of each page, and the limits of queries."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Who may use a control in the console, and what is refused."""
 
-from __future__ import annotations
-
 import logging
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Changes that show a device's history to another customer, or leave a customer without devices."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Every interface that accepts SQL runs it in a query process, and refuses what would take the console's memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Download files as the console's buttons do, and as programs do, for the operator anna and the customer oak."""
 
-from __future__ import annotations
-
 import codecs
 import csv
 import io

@@ -1,7 +1,5 @@
 """The fixture of the controller's tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

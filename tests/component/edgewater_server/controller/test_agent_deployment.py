@@ -1,7 +1,5 @@
 """The deployment of the agent itself, which only devices that have opted in may get."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The HTTPS API and its client, over TLS on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

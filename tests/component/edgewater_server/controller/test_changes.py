@@ -1,7 +1,5 @@
 """The requests of users: what they change, and what is refused."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A rollout pauses for the new dead letters of its devices, which the controller reads from a real lake."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Which devices get which files, and how many at once."""
 
-from __future__ import annotations
-
 from edgewater.protocol.deployments import Chunk, ChunkRefusal, ChunkRequest
 from edgewater.protocol.releases import describe_blob
 from edgewater_server.controller import changes, downloads

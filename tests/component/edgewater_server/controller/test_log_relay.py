@@ -1,7 +1,5 @@
 """What a user is told when the gateway does not return a device's log."""
 
-from __future__ import annotations
-
 import io
 import json
 from unittest.mock import Mock

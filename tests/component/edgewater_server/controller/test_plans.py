@@ -1,7 +1,5 @@
 """Which revision a device gets, and whether with a trial, when changes follow one another."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

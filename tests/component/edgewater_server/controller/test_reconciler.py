@@ -1,7 +1,5 @@
 """Rollouts as devices experience them, and the failures that the controller must survive."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The controller's copy of the device registry, read from a real lake."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

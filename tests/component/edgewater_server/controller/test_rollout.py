@@ -1,7 +1,5 @@
 """The stages of a rollout, with scripted devices."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

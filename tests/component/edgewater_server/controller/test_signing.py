@@ -1,7 +1,5 @@
 """Signatures and secrets, checked by the agent's own code, which runs `openssl`."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.deployments.signatures import decrypt_secrets, verify_state

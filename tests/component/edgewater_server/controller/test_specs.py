@@ -1,7 +1,5 @@
 """Targets, and the precedence of code, values and secrets."""
 
-from __future__ import annotations
-
 import functools
 import random
 

@@ -1,7 +1,5 @@
 """The controller's folder: its database and its files."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """What the controller tells users about a device's progress and their next step."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

@@ -1,7 +1,5 @@
 """Test that a further host's broker follows the files that the host has fetched."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time
@@ -51,7 +49,7 @@ def connect(port: int, tls: ssl.SSLContext, *login: str) -> Iterator[ssl.SSLSock
             secure = stack.enter_context(tls.wrap_socket(plain, server_hostname="127.0.0.1"))
             secure.sendall(bytes([0x10, len(body)]) + body)
             is_accepted = secure.recv(4) == b"\x20\x02\x00\x00"
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             is_accepted = False
         yield secure if is_accepted else None
 

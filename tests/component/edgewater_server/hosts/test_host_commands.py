@@ -1,7 +1,5 @@
 """Test what `edgewater enroll` and `edgewater ca` say about the hosts of a cluster."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from collections.abc import Callable, Iterator

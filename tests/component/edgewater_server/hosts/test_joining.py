@@ -1,7 +1,5 @@
 """Test how a further host joins and stays up to date, against the real server of the CA."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import ssl

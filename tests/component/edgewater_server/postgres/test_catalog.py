@@ -1,7 +1,5 @@
 """Tests of the catalog database: which queries go there, what they return, and what they cannot do."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the order of messages in a session. A real PostgreSQL confirms what the conversations expect."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Test the queries with which PostgreSQL's dialect finds the types of columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 

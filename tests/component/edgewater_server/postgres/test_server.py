@@ -1,7 +1,5 @@
 """Test TLS, signing in, cancelling and the limits on connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

@@ -1,7 +1,5 @@
 """Encode DuckDB's results, and compare the bytes with what PostgreSQL itself sends for the same values."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Building and uploading a release. The tests that run uv and pip use wheels in a local folder, except the last."""
 
-from __future__ import annotations
-
 import functools
 import http.server
 import os

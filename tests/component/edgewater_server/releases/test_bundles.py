@@ -1,7 +1,5 @@
 """Reading the bundle that `edgewater deploy` is given."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Files that are saved while `edgewater up` runs: services only ever read a version that loads."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """What a stack does while a disk lacks space. No real service runs."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from pathlib import Path

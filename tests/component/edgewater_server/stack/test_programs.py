@@ -1,7 +1,5 @@
 """`edgewater up` follows the list of files in `[project]`. No service is really started, and every check passes."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from pathlib import Path

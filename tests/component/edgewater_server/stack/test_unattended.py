@@ -1,7 +1,5 @@
 """Which settings `up --unattended` starts with, and what it keeps for the next start. No service runs."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """From the dead letters in a real lake to the warnings of `status`, and to the effect of the commands in them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import replace

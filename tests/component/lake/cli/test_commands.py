@@ -1,7 +1,5 @@
 """Tests for the output and the errors of `edgewater lake ...`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

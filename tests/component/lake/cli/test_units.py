@@ -1,7 +1,5 @@
 """The units of a stream's columns in the terminal output of `edgewater query`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How far back a change reaches in a table that uses `lead`. The model of derived tables checks many more results."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The tables, steps and views of jobs keep the reading and the type of each column of `wide`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Each refusal under retention names a rewrite. That rewrite is accepted, and its results outlive their rows."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import NamedTuple
 

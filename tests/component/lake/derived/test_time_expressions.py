@@ -1,7 +1,5 @@
 """The reach of a time expression covers what DuckDB computes, also when clocks change and months end."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.derived.plan import sum_shifts

@@ -1,7 +1,5 @@
 """Tests of the report on how far the lake is complete for each device."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of erasing a device beside real workers, which read an in-memory message log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Tests of the device registry: setting values, spreadsheet import and export, and the SQL views."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Tests that the lake doctor passes a healthy lake, finds each kind of problem, and repairs those that it can."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

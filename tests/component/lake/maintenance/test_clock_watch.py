@@ -1,7 +1,5 @@
 """Retention, snapshots and jobs wait after a jump of the clock, and recover from times that a wrong clock stored."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A reading keeps its column in `wide` once maintenance has recorded it."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

@@ -1,7 +1,5 @@
 """Test how several workers divide compaction and summaries, and that the leader takes what they leave."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of `readings_1h`. The expected hours are computed in plain Python from the readings that were sent."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Tests of `edgewater lake keep-files`: what stays for other engines, and when it is deleted."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A worker's maintenance stores the minutes of a new lake when they are needed, and loses none."""
 
-from __future__ import annotations
-
 import math
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A state file that snapshots read stays for as long as their data files do."""
 
-from __future__ import annotations
-
 import secrets
 
 import pyarrow as pa

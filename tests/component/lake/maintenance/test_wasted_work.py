@@ -1,7 +1,5 @@
 """Test that maintenance avoids work whose result it would throw away, and that its pauses delay no check."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock

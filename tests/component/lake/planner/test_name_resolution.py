@@ -1,7 +1,5 @@
 """A query depends on the views and stored tables that it reads, however it names them, and on no others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The macros of values that hold sort one time of each series before `since`, and give the same results."""
 
-from __future__ import annotations
-
 import json
 import random
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A scan that is sorted in ranges has the rows and the order of one ORDER BY, locally and through the console."""
 
-from __future__ import annotations
-
 import random
 import threading
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`Table.scan()` reads tables and views, sorted by device and time."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

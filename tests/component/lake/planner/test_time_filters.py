@@ -3,8 +3,6 @@
 The times in the old files are overwritten, so a query fails if it reads a single one, in whichever process.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

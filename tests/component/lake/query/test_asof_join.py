@@ -1,7 +1,5 @@
 """Tests that the cost of an ASOF join does not depend on DuckDB's estimate of a table's size."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Queries on a small machine: which take turns, with how much memory they run, and that their rows stay the same."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Query processes: their results, each layer of their confinement on its own, and the ways in which they end."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that queries reuse DuckDB instances and file lists, and never return stale results."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests of SQL on a snapshot: queries can read the lake's files, and nothing else."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -4,8 +4,6 @@ Parquet's bounds omit NaN. Files from earlier releases have such bounds for floa
 contain NaN.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

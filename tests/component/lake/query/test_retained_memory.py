@@ -1,7 +1,5 @@
 """Tests that what queries leave in memory does not grow with the number of files that a lake has ever had."""
 
-from __future__ import annotations
-
 import gc
 import shutil
 import weakref

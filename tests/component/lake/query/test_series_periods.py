@@ -1,7 +1,5 @@
 """The series macros at the edges of a period, at gaps, and with equal times."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa

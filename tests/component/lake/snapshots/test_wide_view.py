@@ -1,7 +1,5 @@
 """Tests of the view `wide`, which has a column for each reading name."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of widening columns, which rewrites all files in one transaction without changing a value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of adding columns to a table, including concurrent writers and other Delta readers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import polars as pl

@@ -1,7 +1,5 @@
 """The columns by which Delta readers may skip files. `test_query_oracle` checks the readers' answers."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import date

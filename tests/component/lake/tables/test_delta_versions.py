@@ -1,7 +1,5 @@
 """A stream over the Delta log of `readings` gets each appended row once."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Real plain Parquet readers fail on a table's folder, and Delta readers do not, wherever the folder comes from."""
 
-from __future__ import annotations
-
 import functools
 import secrets
 from pathlib import Path

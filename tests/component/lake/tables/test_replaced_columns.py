@@ -1,7 +1,5 @@
 """Tests that a table which takes the name of a dropped one has only its own columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that steps of both kinds, transactions and JobKit take the same ordinary values as rows."""
 
-from __future__ import annotations
-
 import dataclasses
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests of a worker's uncommitted rows: when readers see them, and who can commit them."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of committing user transactions: conflicts, retries and lost responses."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

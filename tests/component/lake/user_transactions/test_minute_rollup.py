@@ -1,7 +1,5 @@
 """Tests that `readings_1m` equals a recomputation from `readings` after user transactions."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`readings_1m` as a view over `readings`, and the switches. The query oracle has random queries of the view."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

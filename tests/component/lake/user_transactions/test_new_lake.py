@@ -1,7 +1,5 @@
 """A lake that a worker creates starts with `readings_1m` as a view. All other lakes keep their mode."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of `Transaction`: its changes, its reads and its limits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the view `latest`, and of the summaries that it reads. The query oracle checks its rows in more states."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

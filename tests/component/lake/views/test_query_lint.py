@@ -1,7 +1,5 @@
 """Tests for the warnings about SQL that depends on the order of the rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.commits import open_commits

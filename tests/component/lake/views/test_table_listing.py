@@ -1,7 +1,5 @@
 """Tests of the list of tables and views."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

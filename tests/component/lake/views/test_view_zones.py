@@ -1,7 +1,5 @@
 """The views and tables of jobs, and the rollups, have the same rows for readers in every time zone."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of which queries read `wide` only in part. The query oracle checks random ones in every state of a lake."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

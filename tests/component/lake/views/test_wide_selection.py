@@ -1,7 +1,5 @@
 """Test that jobs get a complete `wide`, or an error, in a lake with more names than a person's query shows."""
 
-from __future__ import annotations
-
 import random
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Replay, with real bridges, the shard-move schedules that lost or duplicated batches in a model."""
 
-from __future__ import annotations
-
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.shard_tables import encode_table, next_shard_table
 from edgewater.protocol.sharding import shard_of

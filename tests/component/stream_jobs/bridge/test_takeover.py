@@ -1,7 +1,5 @@
 """Test that a bridge catches up on the partitions that it gains, at a cost that does not depend on its age."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """`jobs run` and `import` find a running site and its log as the other commands do."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

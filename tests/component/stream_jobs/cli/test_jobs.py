@@ -1,7 +1,5 @@
 """Tests for `edgewater jobs new` and `check`, and for the startup of `run`."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

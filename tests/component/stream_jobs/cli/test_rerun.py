@@ -1,7 +1,5 @@
 """Tests for `edgewater jobs rerun`, which backfills a changed job while the live job runs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

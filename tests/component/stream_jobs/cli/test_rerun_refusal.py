@@ -1,7 +1,5 @@
 """`edgewater jobs rerun` judges the new results before it registers the job or replaces anything."""
 
-from __future__ import annotations
-
 import sys
 from datetime import timedelta
 from pathlib import Path

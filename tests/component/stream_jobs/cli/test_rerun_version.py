@@ -1,7 +1,5 @@
 """An interrupted rerun resumes only with the model that it began with."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from unittest import mock

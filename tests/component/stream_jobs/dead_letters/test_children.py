@@ -1,7 +1,5 @@
 """A gateway's children in a real lake: dead letters, replay, erasure, completeness, late rows and retention."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that `dead-letters replay --job` and `--mapping` need nothing else in a project, and repair with care."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that `edgewater dead-letters replay` either writes a dead letter's rows exactly once or keeps it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

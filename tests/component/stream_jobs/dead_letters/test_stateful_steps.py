@@ -1,7 +1,5 @@
 """Tests that the dead letters of a step with `key=` can be read, and equal its failures after a replay or a rerun."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Stored queries with edited filters, a time zone for each site, or the view `devices`, with and without retention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for queries with `final=`, whose results are written once, from the rows that arrived on time."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from datetime import UTC, datetime, timedelta

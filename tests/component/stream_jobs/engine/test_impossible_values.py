@@ -1,7 +1,5 @@
 """One impossible value fails only the queries that need its device. The error names it and a remedy that works."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests for renaming and deleting jobs, dropping tables, and the guard on the tables of jobs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test adopting the stored tables of an earlier release. tests/compatibility/releases has a real sample."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path

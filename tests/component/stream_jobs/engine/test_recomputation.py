@@ -1,7 +1,5 @@
 """Tests that `JobKit`, which recomputes its tables, has the tables and refusals of engines that keep running."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

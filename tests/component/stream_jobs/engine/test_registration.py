@@ -1,7 +1,5 @@
 """Tests for the rules by which a job's tables are registered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Retention waits for the jobs that need its rows, and no edit damages the results that it has frozen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the self-check, which compares stored rows with a recomputation from more input."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Compare the tables that are predicted to stop with those that stop once the change is made."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

@@ -1,7 +1,5 @@
 """The table of a query with `stored=True` must equal the result of running that query on demand."""
 
-from __future__ import annotations
-
 import random
 import re
 from datetime import UTC, datetime, timedelta

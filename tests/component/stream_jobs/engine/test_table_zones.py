@@ -1,7 +1,5 @@
 """Tables and views in a project's time zone, compared with Python's calendar across both changes of the clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Test the parts that host engines: the runner's socket, the engine's thread and launcher, and the table watch."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests that a declared stream is an empty table until its first rows, which are stored as if it had none."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pytest
 

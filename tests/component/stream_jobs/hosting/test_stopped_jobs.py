@@ -1,7 +1,5 @@
 """A job whose Python steps nothing runs is stopped, and one that runs anywhere or is loading is not."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

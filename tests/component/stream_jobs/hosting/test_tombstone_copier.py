@@ -1,7 +1,5 @@
 """Copy the tombstones of a real lake into a host's erasure notes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Tests for what the author of a step finds in the log after a mistake."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the checks refuse `final=` over the table of a stateful step, while the job's other tables still run."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import StopError

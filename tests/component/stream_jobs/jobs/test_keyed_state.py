@@ -1,7 +1,5 @@
 """Tests for stateful steps: their declaration, their results and their state."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for steps with `wait=`, on a clock that only their pauses advance."""
 
-from __future__ import annotations
-
 import json
 import socket
 import urllib.error

@@ -1,7 +1,5 @@
 """Tests for steps without `key=` that name a table as their stream."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

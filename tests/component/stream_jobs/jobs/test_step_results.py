@@ -1,7 +1,5 @@
 """Tests that the table of a step without state does not depend on how its rows are split into batches."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

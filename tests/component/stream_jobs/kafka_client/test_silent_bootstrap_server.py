@@ -1,7 +1,5 @@
 """A client connects although one of its bootstrap servers has been lost with its machine."""
 
-from __future__ import annotations
-
 import random
 import socket
 

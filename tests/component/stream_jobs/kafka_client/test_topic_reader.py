@@ -1,7 +1,5 @@
 """Test that a topic is read with every codec, and what happens at a batch that cannot be read."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Test what `mapping learn` samples from a real broker."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the id that tells one machine's loopback addresses from another's."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Test real-world mappings and messages (`map-*` in the shared inputs) against their expected readings."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 import re

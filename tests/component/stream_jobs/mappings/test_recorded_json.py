@@ -1,7 +1,5 @@
 """An imported recording of JSON takes the fast paths, which change no row and no error."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Test what a mapping service says when a real broker keeps messages from one of its mappings."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

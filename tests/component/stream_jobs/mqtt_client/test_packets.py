@@ -1,7 +1,5 @@
 """Test that MQTT packets are split correctly, however their bytes arrive."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

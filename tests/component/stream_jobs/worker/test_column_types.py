@@ -1,7 +1,5 @@
 """Tests that every value of a stream reaches its column or a sibling, in workers and in replays, with a real lake."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from array import array

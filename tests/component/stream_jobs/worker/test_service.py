@@ -1,7 +1,5 @@
 """Tests for `WorkerService` on an in-memory log and lake: timing, limits, rebalances, fencing and outages."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Which tables a stream may write, the limits that hold for several batches together, and lakes of release 0.7."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime
 

@@ -4,8 +4,6 @@ Nexmark is by Tucker, Tufte, Papadimos and Maier. Apache Beam and https://github
 q22. The generator and the SQL here are our own. An event's time is `ts`, and the result of a window has its start.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from datetime import timedelta

@@ -4,8 +4,6 @@ The generator and the SQL are our own. A truck is a device, which sends the stre
 tags are in the loaded table `trucks`. Where TSBS picks trucks or a fleet at random, the choice is fixed here.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from datetime import timedelta

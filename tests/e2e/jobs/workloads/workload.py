@@ -1,7 +1,5 @@
 """Store the queries of a benchmark through the engine, and compare them with plain DuckDB over rows in memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

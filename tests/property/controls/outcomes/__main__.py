@@ -1,7 +1,5 @@
 """Run the written stories or a range of seeds, and print what the oracle finds."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Relays, a function and a thermostat, with the habits that their makers document. Time is in whole seconds."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A heater in a room and a pump that fills a tank, each with its probe."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import ClassVar

@@ -4,8 +4,6 @@ A message is no excuse for what the server could have prevented. And nothing exc
 for which there was no reason.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Deliberate breaks of the product, each with the story in which the oracle notices it, and what it finds."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tests.simulation.lake_transaction.sabotages import Edit

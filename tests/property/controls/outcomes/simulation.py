@@ -1,7 +1,5 @@
 """Run a story second by second, and collect what the oracle finds."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable

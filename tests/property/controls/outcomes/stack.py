@@ -4,8 +4,6 @@ Limits: the broker, the log and the worker are stand-ins. The process around the
 the message that the lake cannot be written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterator, Sequence

@@ -7,8 +7,6 @@
 5. `force` and `repeat` override the button.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

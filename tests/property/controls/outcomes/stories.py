@@ -1,7 +1,5 @@
 """Sites and what happens at them: some stories are written down, and the others are drawn from a seed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Run the written stories in CI and many drawn ones in `make test-all`, and check that the oracle can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.property.controls.outcomes.sabotages import SABOTAGES

@@ -1,7 +1,5 @@
 """What the oracle is given, and what it can find."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

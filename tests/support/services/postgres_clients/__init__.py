@@ -3,8 +3,6 @@
 The JDBC driver is downloaded from Maven Central into the cache, as pinned in pom.xml.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import shutil

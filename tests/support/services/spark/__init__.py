@@ -8,8 +8,6 @@ Limits: the cache takes 500 MB, and Spark gets one core and 1 GB of memory. A do
 old_clients.FETCH_TIMEOUT_S, and a read after READ_TIMEOUT_S.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Download PySpark and Delta's jars into the cache."""
 
-from __future__ import annotations
-
 from . import missing_spark
 
 if __name__ == "__main__":

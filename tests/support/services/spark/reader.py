@@ -3,8 +3,6 @@
 It collects all rows in memory and writes them to the file ANSWER as a pickle of plain values.
 """
 
-from __future__ import annotations
-
 import json
 import pickle
 import runpy

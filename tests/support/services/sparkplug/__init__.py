@@ -3,8 +3,6 @@
 aiospb is not in dev.txt, because it declares Python 3.12 and the lock must resolve for 3.11, on which it also runs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import subprocess

@@ -4,8 +4,6 @@ Each line of standard input is a number to publish as the pump's `level`, and ne
 the aliases of the two metrics.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The lines that `@logs` returns."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any

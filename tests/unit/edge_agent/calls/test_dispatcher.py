@@ -1,7 +1,5 @@
 """Gateway calls: balancing strategies, cool-downs, access rules, retries and the device's dispatcher."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Test `edgewater functions new` and `edgewater functions check`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the preview, the prompts and the errors of `edgewater import`."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

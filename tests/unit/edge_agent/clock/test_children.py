@@ -1,7 +1,5 @@
 """The rows of a gateway's children while its clock is not set."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

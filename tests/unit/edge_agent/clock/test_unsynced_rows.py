@@ -1,7 +1,5 @@
 """Detecting an unset clock, and flagging and correcting its rows."""
 
-from __future__ import annotations
-
 from array import array
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Chunk sizes, lost replies and resumed downloads."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import deque

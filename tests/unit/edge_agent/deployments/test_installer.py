@@ -1,7 +1,5 @@
 """The order in which releases are installed, with a real worker thread."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edge_agent.deployments.downloads import Downloader

@@ -1,7 +1,5 @@
 """Brokers whose rules refuse the topics of deployments."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

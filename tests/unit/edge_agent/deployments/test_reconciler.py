@@ -1,7 +1,5 @@
 """The reconciler with its real store, installer and trial. tests/faults/power/test_deployments.py cuts its power."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import stat

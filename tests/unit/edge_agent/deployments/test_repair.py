@@ -1,7 +1,5 @@
 """Damage the files of an installed release, with the real reconciler, installer and store."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

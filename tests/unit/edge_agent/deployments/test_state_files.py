@@ -1,7 +1,5 @@
 """The two files of the deployments' state, with damage, failing writes and a disk that cannot be written."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import shutil

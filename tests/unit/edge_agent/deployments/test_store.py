@@ -1,7 +1,5 @@
 """What the store of releases reuses, repairs and refuses."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

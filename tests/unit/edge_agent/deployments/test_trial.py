@@ -1,7 +1,5 @@
 """The trial of a candidate revision on one device, with scripted functions."""
 
-from __future__ import annotations
-
 import math
 import re
 

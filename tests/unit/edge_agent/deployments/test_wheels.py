@@ -1,7 +1,5 @@
 """Unpacking wheels, including malformed ones."""
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

@@ -1,7 +1,5 @@
 """No failure of a job ends the agent."""
 
-from __future__ import annotations
-
 import threading
 from unittest.mock import Mock
 

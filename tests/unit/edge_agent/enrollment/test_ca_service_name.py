@@ -1,7 +1,5 @@
 """Devices enrol and renew only at the CA service, although other servers have certificates of the same CA."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import ssl

@@ -1,7 +1,5 @@
 """A person gets a certificate with the line that `edgewater enroll user:NAME` prints, and in no other way."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Certificate renewal in a running agent: its schedule and its warnings."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

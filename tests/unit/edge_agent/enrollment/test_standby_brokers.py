@@ -1,7 +1,5 @@
 """How an agent learns the brokers of a cluster's further hosts, and which agents use them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An agent whose identity is on a full or read-only disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test that the readings and rejected rows of a file become batches within the size limit."""
 
-from __future__ import annotations
-
 from array import array
 from pathlib import Path
 

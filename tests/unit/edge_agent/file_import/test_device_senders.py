@@ -1,7 +1,5 @@
 """Test what the senders of an import's devices share."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

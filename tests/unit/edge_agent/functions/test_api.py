@@ -1,7 +1,5 @@
 """The `every` decorator, `readings()`, the return values of functions, and the loader."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from array import array

@@ -1,7 +1,5 @@
 """`edgewater.config` under the test kit, in a script and as a setting. `test_source_table.py` covers deployments."""
 
-from __future__ import annotations
-
 import importlib.util
 import subprocess
 import sys

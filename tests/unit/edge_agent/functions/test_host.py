@@ -1,7 +1,5 @@
 """The built-in function `host` and its parsers for /proc and /sys."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Topic filters, the trigger decorators, cycle detection and mailboxes."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

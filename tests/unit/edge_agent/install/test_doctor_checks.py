@@ -1,7 +1,5 @@
 """Test that `agent doctor` reports each problem in one finding, with a fix."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `agent doctor` says about functions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the memory limit of the unit, and what `agent doctor` reads about it from the kernel's files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

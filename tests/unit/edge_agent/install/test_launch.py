@@ -1,7 +1,5 @@
 """Test how the launcher decides an upgrade trial, for every sequence of starts, exits, verdicts and power cuts."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Test which installed versions `edgewater agent upgrade` keeps."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

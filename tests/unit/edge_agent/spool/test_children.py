@@ -1,7 +1,5 @@
 """A batch of children stays one when the spool splits it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Shrinking the spool's file after an outage, and compatibility with old SQLite versions."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

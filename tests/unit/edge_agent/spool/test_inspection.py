@@ -1,7 +1,5 @@
 """`edgewater agent spool`: reading a spool's backlog without changing or locking it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """An agent's spool after damage to its files, judged by the rows that a bridge accepts."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io

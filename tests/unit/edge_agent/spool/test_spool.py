@@ -1,7 +1,5 @@
 """The spool keeps accepted batches in order until they are acknowledged, and replaces lost ones with gap records."""
 
-from __future__ import annotations
-
 import dataclasses
 import shutil
 import sqlite3

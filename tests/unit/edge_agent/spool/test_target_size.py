@@ -1,7 +1,5 @@
 """New batches are split to the target size where that is possible and cheap, and never rejected for it."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from pathlib import Path

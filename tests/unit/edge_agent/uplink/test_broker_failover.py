@@ -1,7 +1,5 @@
 """An agent's moves between its own broker and the standbys of a cluster, on a manual clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

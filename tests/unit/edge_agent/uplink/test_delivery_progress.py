@@ -1,7 +1,5 @@
 """Test the agent's warning about a connection that delivers no rows."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Batches take the place of unchanged health reports, without making a device look silent."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """When the agent adds packets to an idle connection, and when it stops again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

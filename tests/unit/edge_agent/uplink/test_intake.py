@@ -1,7 +1,5 @@
 """Batches are answered from the recent file, and outlast a kill of the agent."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

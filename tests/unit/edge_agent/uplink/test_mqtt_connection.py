@@ -1,7 +1,5 @@
 """The agent's MQTT connection, tested against a minimal fake broker."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket
@@ -80,7 +78,7 @@ class FewLines:
                     topic = body[4 : 4 + size].decode()
                     self.asked.append(topic)
                     client.sendall(b"\x90\x03" + body[:2] + (b"\x80" if topic in self.refused else b"\x01"))
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             client.close()
 
     def publish(self, topic: str, payload: bytes) -> None:

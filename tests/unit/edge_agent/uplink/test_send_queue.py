@@ -1,7 +1,5 @@
 """The window of messages without a PUBACK, and the wait for one."""
 
-from __future__ import annotations
-
 from edge_agent.uplink.send_queue import WINDOW_BYTES_MIN, SendQueue
 from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock

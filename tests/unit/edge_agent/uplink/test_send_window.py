@@ -1,7 +1,5 @@
 """The send window, the reconnect policy and clone detection."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """The sender, driven one iteration at a time, and the agent's settings."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """A camera and a thermometer share a spool that fills up."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """Planning subscriptions when the topic filters of functions overlap."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.uplink.subscriptions import SubscriptionPlanner

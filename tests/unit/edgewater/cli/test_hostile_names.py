@@ -1,7 +1,5 @@
 """Commands escape terminal control sequences in the names, reasons and payloads that they print."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The `edgewater` command: dispatch, help, imports and error reporting."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import re

@@ -1,7 +1,5 @@
 """The argument parser's error messages and help formatting."""
 
-from __future__ import annotations
-
 import argparse
 import math
 

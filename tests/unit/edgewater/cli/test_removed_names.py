@@ -1,7 +1,5 @@
 """A name from before 0.9 is refused, and never ignored or taken for another. Only a device's `mqtt_urls` is read."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.cli.dispatch import command_parser

@@ -1,7 +1,5 @@
 """The sample file that `edgewater settings` prints."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Splitting batches that exceed a broker's message size limit."""
 
-from __future__ import annotations
-
 import random
 from array import array
 from collections.abc import Sequence

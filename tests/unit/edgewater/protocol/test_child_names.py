@@ -1,7 +1,5 @@
 """The names of devices behind a gateway."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

@@ -1,7 +1,5 @@
 """The rules of deduplication, one at a time."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater import limits

@@ -3,8 +3,6 @@
 The worker catches up from the bridges' deduplication state.
 """
 
-from __future__ import annotations
-
 import random
 
 from edgewater.protocol.dedup import Outcome, PartitionDedup

@@ -1,7 +1,5 @@
 """The compatibility and the limits of the messages between devices and the controller."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Encoding and decoding of device health reports."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

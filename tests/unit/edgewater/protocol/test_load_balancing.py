@@ -1,7 +1,5 @@
 """The load balancing strategies and the syntax of endpoint lists."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Which values date a message or a function's dict, although nobody named their key."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 

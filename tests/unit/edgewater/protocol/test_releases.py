@@ -1,7 +1,5 @@
 """The release manifest, and the choice of wheels for a device."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

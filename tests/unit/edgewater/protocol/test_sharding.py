@@ -1,7 +1,5 @@
 """Shards, the hash ring and shard tables."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Match MQTT topic filters against topics and against each other."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

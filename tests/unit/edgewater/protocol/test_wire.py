@@ -1,7 +1,5 @@
 """Topics, names, acknowledgement messages, and the wire format with its golden bytes."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import zlib

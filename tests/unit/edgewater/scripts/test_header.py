@@ -1,7 +1,5 @@
 """The PEP 723 header of a function file."""
 
-from __future__ import annotations
-
 import codecs
 import itertools
 import re

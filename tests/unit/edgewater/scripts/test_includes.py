@@ -1,7 +1,5 @@
 """The files that a function file includes, and the local modules that it forgets to include."""
 
-from __future__ import annotations
-
 import glob
 import os
 from pathlib import Path, PureWindowsPath

@@ -1,7 +1,5 @@
 """Loading settings from defaults, file, environment and command line, and the resulting error messages."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Test that each key of a TOML file gets its line, with work in proportion to the file's size."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path

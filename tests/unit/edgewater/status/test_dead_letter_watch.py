@@ -1,7 +1,5 @@
 """The warning about dead letters that keep rising."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.status.dead_letter_watch import DeadLetterWatch

@@ -1,7 +1,5 @@
 """Reading statuses of every kind, including odd ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

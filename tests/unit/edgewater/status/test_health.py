@@ -1,7 +1,5 @@
 """The rules for liveness and readiness."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The health endpoints, the probe command and their environment variables."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

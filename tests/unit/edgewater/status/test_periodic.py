@@ -1,7 +1,5 @@
 """A periodic check survives its errors, and does not hide a bug."""
 
-from __future__ import annotations
-
 import logging
 
 from edgewater.status.periodic import PeriodicCheck

@@ -1,7 +1,5 @@
 """Writing and reading status files, including on a full disk and in shared memory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Crash points, at which a process kills itself."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The period of repeated work."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.pacing import compute_period_s

@@ -1,7 +1,5 @@
 """Tell the two occurrences of autumn's repeated hour apart."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from zoneinfo import ZoneInfo
 

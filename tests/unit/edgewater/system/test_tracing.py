@@ -1,7 +1,5 @@
 """Tracing when it is disabled or cannot be set up."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

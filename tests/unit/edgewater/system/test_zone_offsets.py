@@ -1,7 +1,5 @@
 """Look up a zone's offsets at local times."""
 
-from __future__ import annotations
-
 from datetime import date
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """Parsing times of day."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.text.date_formats import SECOND_US, parse_time_of_day

@@ -1,7 +1,5 @@
 """Formatting the findings of the doctor commands."""
 
-from __future__ import annotations
-
 from edgewater.text.doctor_findings import Finding, format_findings
 
 FINDINGS = [

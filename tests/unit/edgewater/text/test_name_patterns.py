@@ -1,7 +1,5 @@
 """Tests of patterns of names, and of the patterns that are suggested for a flood."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """The error for a damaged identity names the file that is damaged."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

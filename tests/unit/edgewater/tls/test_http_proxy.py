@@ -1,7 +1,5 @@
 """Parsing the setting `proxy`."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.settings import AgentSettings, accepts_gateway_calls

@@ -1,7 +1,5 @@
 """Client and server TLS contexts from an identity folder."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import time

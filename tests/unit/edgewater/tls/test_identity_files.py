@@ -1,7 +1,5 @@
 """Replacing identity files, reloading them in a service's TLS context, and explaining handshake errors."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Join tokens: parsing them, and enrolling machines with them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

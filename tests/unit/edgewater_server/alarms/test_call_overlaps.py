@@ -1,7 +1,5 @@
 """Alarms that share a function, and outages. The tests judge the relays, with and without a restart at every step."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What becomes of a call whose function restarts while the alarm is open."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import pairwise

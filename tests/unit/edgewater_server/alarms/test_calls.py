@@ -1,7 +1,5 @@
 """Receivers that call a function: their settings, and when `CallQueue` makes, repeats or abandons a call."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import timedelta

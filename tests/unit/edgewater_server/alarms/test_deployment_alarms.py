@@ -1,7 +1,5 @@
 """The built-in alarm about a paused rollout, or about devices that cannot run their revision."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """A mapping's list of devices tells a device's own report from a retained message."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """What a later release has stored stays readable, although the types list only today's values."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import msgspec

@@ -1,7 +1,5 @@
 """Test enrollment, renewal, revocation and rotation in the CA, with simulated time."""
 
-from __future__ import annotations
-
 import sqlite3
 import ssl
 from pathlib import Path

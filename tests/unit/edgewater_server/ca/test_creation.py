@@ -1,7 +1,5 @@
 """A power cut leaves a whole CA or none, and only a CA that has issued nothing is replaced."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test that the certificates of a server that has moved keep the addresses that its devices were given."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

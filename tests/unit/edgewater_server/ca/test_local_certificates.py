@@ -1,7 +1,5 @@
 """Test the certificate folders that the CA manages on its own machine."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

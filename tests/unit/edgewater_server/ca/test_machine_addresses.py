@@ -1,7 +1,5 @@
 """Test the list of this machine's addresses."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 

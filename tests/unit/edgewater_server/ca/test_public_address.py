@@ -1,7 +1,5 @@
 """Test the addresses that `edgewater enroll` gives out for a server behind a router."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

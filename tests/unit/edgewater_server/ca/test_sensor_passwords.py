@@ -1,7 +1,5 @@
 """Test how password users are stored and enrolled, and which topics they may use."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

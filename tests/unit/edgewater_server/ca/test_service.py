@@ -1,7 +1,5 @@
 """Test the main loop of `edgewater ca serve`."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from pathlib import Path

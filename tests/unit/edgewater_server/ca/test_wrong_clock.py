@@ -1,7 +1,5 @@
 """Test the CA under a clock that jumps. The right time is the machine's, so that OpenSSL can judge the results."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import ssl

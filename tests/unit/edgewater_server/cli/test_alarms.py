@@ -1,7 +1,5 @@
 """The subcommands of `edgewater alarms`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The commands `edgewater mqtt` and `edgewater kafka`: their settings, and that their parsers load no large library."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

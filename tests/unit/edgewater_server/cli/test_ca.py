@@ -1,7 +1,5 @@
 """The output and the errors of `edgewater ca` and `edgewater enroll`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

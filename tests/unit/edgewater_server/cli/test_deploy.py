@@ -1,7 +1,5 @@
 """The commands `deploy`, `deployments`, `config` and `secrets`, against a controller that plays back its states."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

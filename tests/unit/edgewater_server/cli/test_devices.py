@@ -1,7 +1,5 @@
 """`edgewater devices`, which combines the devices that bridges report with those that are only in the tables."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

@@ -1,7 +1,5 @@
 """Test `edgewater kafka up` and `down`, with a fake Kafka process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

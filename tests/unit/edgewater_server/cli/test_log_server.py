@@ -1,7 +1,5 @@
 """The command line and the settings of the embedded log."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`edgewater logs`, which merges the services' logs in time order using little memory."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

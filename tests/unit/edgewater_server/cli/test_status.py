@@ -1,7 +1,5 @@
 """`edgewater status`: the files that it reads, its output, and its exit status."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Test the routes of the page Deployments, and who may use them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The contrast of the console's colours."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

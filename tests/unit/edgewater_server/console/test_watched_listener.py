@@ -1,7 +1,5 @@
 """A client counts as a use of the console before the web server knows of it."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Test the changes that the console makes to alarms."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Test the demo's progress display."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the Kafka checks of `edgewater doctor` on the embedded log."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test how `edgewater doctor --security` collects and grades its evidence."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Test how clients find the gateway."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import StopError

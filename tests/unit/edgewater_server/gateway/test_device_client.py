@@ -1,7 +1,5 @@
 """The broker through which the gateway calls a device."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Header lines on their way from a caller through the gateway to a WSGI app, and back."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the Kafka nodes' configuration and the handling of jars, without running Java."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Test helpers for running compaction step by step on a real store with a fake clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Test helpers that build record batches without a Kafka client library."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for parsing, validating and stamping record batch headers."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import DecodeError

@@ -1,7 +1,5 @@
 """Tests for counting, rate-limited logging and alerting of client protocol violations."""
 
-from __future__ import annotations
-
 from edgewater_server.log_server.client_violations import LOGGED_MAX, WINDOW_S, ViolationKind, ViolationTracker
 
 

@@ -1,7 +1,5 @@
 """Tests for decoding requests and encoding responses, which also check compatibility with kafka-python."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

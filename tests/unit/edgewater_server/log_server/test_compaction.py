@@ -1,7 +1,5 @@
 """Tests for log compaction: each key keeps its latest record at its offset, even when the disk fails."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

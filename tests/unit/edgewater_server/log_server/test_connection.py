@@ -1,7 +1,5 @@
 """Tests for a client connection: framing, response order, limits, timeouts and malformed input."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tests for the consumer group state machine: joins, rebalances, leaves, timeouts and static membership."""
 
-from __future__ import annotations
-
 import sqlite3
 from types import SimpleNamespace
 from typing import Any

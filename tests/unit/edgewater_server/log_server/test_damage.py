@@ -1,7 +1,5 @@
 """Damage to synced batches is reported, fails only their own reads, and never frees an offset."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

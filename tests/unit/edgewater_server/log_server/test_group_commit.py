@@ -1,7 +1,5 @@
 """Tests for group commit: batching of syncs, acknowledgement order and sync failures."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

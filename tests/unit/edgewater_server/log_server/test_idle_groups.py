@@ -1,7 +1,5 @@
 """Tests for expiring the offsets of unused consumer groups, which would otherwise block trimming of the log."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

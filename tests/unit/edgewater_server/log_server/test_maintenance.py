@@ -1,7 +1,5 @@
 """Tests for log maintenance: retention, rolling, segment summaries and the cost of recovery."""
 
-from __future__ import annotations
-
 import errno
 import os
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for the shared memory budget."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater_server.log_server.memory_budget import MemoryBudget

@@ -1,7 +1,5 @@
 """Tests for fitting the settings to the limit on open files."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import StopError

@@ -1,7 +1,5 @@
 """Tests for a partition: appends, sync rounds, reads, deletion and disk failures."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

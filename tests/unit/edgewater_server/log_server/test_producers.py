@@ -1,7 +1,5 @@
 """Tests for the idempotent producer table: duplicates, gaps, epochs and serialization."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import DecodeError

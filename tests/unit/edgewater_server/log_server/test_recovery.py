@@ -1,7 +1,5 @@
 """Tests for crash recovery: intact batches stay, torn ones are truncated, and nothing acknowledged is lost."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

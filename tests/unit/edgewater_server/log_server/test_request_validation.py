@@ -1,7 +1,5 @@
 """Tests for checking a request's counts and lengths before it is decoded."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

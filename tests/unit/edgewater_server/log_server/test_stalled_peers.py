@@ -1,7 +1,5 @@
 """Tests for detecting stalled transfers."""
 
-from __future__ import annotations
-
 from edgewater_server.log_server.stalled_peers import MIN_PROGRESS_BYTES, StallDetector
 
 

@@ -1,7 +1,5 @@
 """Tests for the progress that the log reports while it indexes its files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

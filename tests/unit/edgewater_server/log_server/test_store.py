@@ -1,7 +1,5 @@
 """Tests for the store: topics, settings, limits, crash-safe deletion and the directory lock."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

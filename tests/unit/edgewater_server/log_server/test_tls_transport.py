@@ -1,7 +1,5 @@
 """Tests for the log's mutual TLS: who is accepted, and the limits on handshakes."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterator

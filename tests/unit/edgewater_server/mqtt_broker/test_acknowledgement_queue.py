@@ -1,7 +1,5 @@
 """Test when the broker acknowledges a message by default, and what it does during a slow sync."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Test the MQTT ACL and the reporting of denials. tests/e2e/certificates tests it in real brokers."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import SettingsError

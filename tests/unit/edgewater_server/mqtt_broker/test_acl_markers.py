@@ -1,7 +1,5 @@
 """Test that the markers in Mosquitto's access rules give nobody access to a message."""
 
-from __future__ import annotations
-
 from edgewater_server.mqtt_broker.acl import build_rules, parse_grants
 from edgewater_server.mqtt_broker.acl_markers import add_markers
 

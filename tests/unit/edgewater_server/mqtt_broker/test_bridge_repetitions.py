@@ -1,7 +1,5 @@
 """Test which messages count as a Mosquitto bridge's repetitions."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the embedded broker in-process, for cases that would need a minute or much memory in a separate process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Test the search for the topics that fill a journal or the space for retained messages."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

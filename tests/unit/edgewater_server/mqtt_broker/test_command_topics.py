@@ -1,7 +1,5 @@
 """Test who may publish and read the commands of controls."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import Mock

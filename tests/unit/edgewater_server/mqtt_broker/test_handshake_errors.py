@@ -1,7 +1,5 @@
 """Test the broker's explanations of failed TLS handshakes."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the journal's file under kills, power cuts, damage and write errors."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

@@ -1,7 +1,5 @@
 """Test what a full journal still keeps, and which topic its report names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A will must not mark a device as offline after it has moved to another host of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

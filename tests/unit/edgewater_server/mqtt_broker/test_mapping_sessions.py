@@ -1,7 +1,5 @@
 """Test how the mappings' stored sessions follow the settings, and who gets their messages."""
 
-from __future__ import annotations
-
 import asyncio
 
 from edgewater_server.mqtt_broker import mapping_sessions

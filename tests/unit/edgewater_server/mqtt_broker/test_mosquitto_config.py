@@ -1,7 +1,5 @@
 """Test the generated Mosquitto configuration."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test when the mapping service may publish Sparkplug's commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.cli.main import main

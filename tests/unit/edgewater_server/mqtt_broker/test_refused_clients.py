@@ -1,7 +1,5 @@
 """Test which refusals are lasting, and how the status words them."""
 
-from __future__ import annotations
-
 from edgewater.status.brokers import MqttStatus
 from edgewater_server.mqtt_broker.refused_clients import CLIENTS_MAX, RefusalKind, RefusedClients
 

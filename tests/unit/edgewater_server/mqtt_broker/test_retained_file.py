@@ -1,7 +1,5 @@
 """Test which retained messages a restarted broker has."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shutil

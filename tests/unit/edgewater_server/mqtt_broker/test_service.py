@@ -1,7 +1,5 @@
 """Test the main loop of `edgewater mqtt run`."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections import Counter

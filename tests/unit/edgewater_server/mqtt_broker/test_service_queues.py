@@ -1,7 +1,5 @@
 """Test which subscribers make a publisher wait, and which lose messages instead."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

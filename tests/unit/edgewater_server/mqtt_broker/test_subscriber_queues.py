@@ -1,7 +1,5 @@
 """Test the embedded broker's subscriber queues, without a network."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Test which subscribers a topic has, and how each gets a message."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater_server.mqtt_broker import subscriptions

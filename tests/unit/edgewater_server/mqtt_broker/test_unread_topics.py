@@ -1,7 +1,5 @@
 """The broker's list of topics that nothing stores, with real connections."""
 
-from __future__ import annotations
-
 import asyncio
 
 from edgewater.status.brokers import MqttStatus

@@ -1,7 +1,5 @@
 """Recognize the COPY statements of ADBC and Polars, and divide the answer into messages as PostgreSQL does."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pytest
 

@@ -1,7 +1,5 @@
 """Infer the types of parameters, and decode the values that psycopg encodes."""
 
-from __future__ import annotations
-
 import random
 import struct
 from datetime import UTC, date, datetime, time, timedelta, timezone

@@ -1,7 +1,5 @@
 """Ordinary changes to a data folder must not look like damage, and later writes must not hide damage."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

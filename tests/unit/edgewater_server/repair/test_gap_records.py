@@ -1,7 +1,5 @@
 """After a repair, deduplication must accept every surviving batch that it accepted before, and list the others."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

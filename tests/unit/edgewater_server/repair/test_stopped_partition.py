@@ -1,7 +1,5 @@
 """Tests for rewriting a damaged partition, with and without a backup."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """`edgewater up` gives its services the passwords that they need, but never in a command line."""
 
-from __future__ import annotations
-
 import io
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The reserve file is allocated only while there is plenty of space, and is never deleted."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A start is compared with the last run in its data folder."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 from unittest.mock import Mock

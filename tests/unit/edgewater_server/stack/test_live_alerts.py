@@ -1,7 +1,5 @@
 """Tests for when `edgewater up` prints, repeats and resolves problems."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

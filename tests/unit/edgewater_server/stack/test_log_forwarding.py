@@ -1,7 +1,5 @@
 """How `up` turns its services' text logs into records."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 

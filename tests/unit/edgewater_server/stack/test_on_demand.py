@@ -1,7 +1,5 @@
 """A service that starts on demand does not run until a client connects, and then answers that client."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

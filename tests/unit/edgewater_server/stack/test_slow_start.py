@@ -1,7 +1,5 @@
 """Test the order in which `up` starts its services while the bridge catches up with a long log."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the startup banner of `edgewater up`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for `edgewater up` without running services: options, settings, startup checks and alerts."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import errno

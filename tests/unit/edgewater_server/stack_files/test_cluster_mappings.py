@@ -1,7 +1,5 @@
 """Test the refusal of a mapping that reads both a host's own broker and another."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

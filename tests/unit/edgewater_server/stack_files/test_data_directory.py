@@ -1,7 +1,5 @@
 """Tests for a stack's data directory: its lock and its ports."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

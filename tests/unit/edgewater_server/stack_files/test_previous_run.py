@@ -1,7 +1,5 @@
 """A start waits for the processes of the previous run, and kills only those that are certainly its children."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Test reading the device lists of bridges and mappings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What an agent knows about its functions reaches the status, through its file or its health reports."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When a disk raises an alert, which disks are measured, and what the alert advises."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

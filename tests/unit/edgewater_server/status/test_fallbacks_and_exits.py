@@ -1,7 +1,5 @@
 """What the status says of an agent that uses a fallback, or that cannot start."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Test what the hosts of a cluster report about each other."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

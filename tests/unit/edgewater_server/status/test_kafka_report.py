@@ -1,7 +1,5 @@
 """Tests for building and formatting the Kafka cluster report."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

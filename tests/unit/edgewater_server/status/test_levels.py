@@ -1,7 +1,5 @@
 """What problems, warnings, open alarms and notes do to `status`, the overview and the metrics."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The keys and starts of problems, from their writers to the report."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for building the status report from status files, and formatting it as text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

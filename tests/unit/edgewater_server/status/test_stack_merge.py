@@ -1,7 +1,5 @@
 """Test the status of a directory of `edgewater up` whose log has other users, or cannot tell."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

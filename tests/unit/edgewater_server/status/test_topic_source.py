@@ -1,7 +1,5 @@
 """Test which log a reader of the status follows in a directory of `edgewater up`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test what the readers of the status make of the topic `edgewater.status`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 

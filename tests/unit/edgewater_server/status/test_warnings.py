@@ -1,7 +1,5 @@
 """How the warnings of services appear in `status`, `doctor` and `up`."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from pathlib import Path

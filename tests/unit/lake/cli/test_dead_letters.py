@@ -1,7 +1,5 @@
 """Tests for `edgewater dead-letters list` and `show`."""
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

@@ -1,7 +1,5 @@
 """Tests for `edgewater lake load`, which creates a table from a file."""
 
-from __future__ import annotations
-
 import argparse
 from datetime import UTC, date, datetime
 from pathlib import Path

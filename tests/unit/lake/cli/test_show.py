@@ -1,7 +1,5 @@
 """Tests for `edgewater lake show N`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

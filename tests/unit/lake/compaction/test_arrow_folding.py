@@ -1,7 +1,5 @@
 """Folding in Arrow against the SQL that defines the merge rules, on generated rows."""
 
-from __future__ import annotations
-
 import math
 import random
 

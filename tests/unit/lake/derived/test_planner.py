@@ -3,8 +3,6 @@
 That the plans give right results is checked by the model test in tests/property/derived.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

@@ -1,7 +1,5 @@
 """Tests of the selector's text and TOML forms, and of what children inherit."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The names that settings use, compared with a lake."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The table that Jupyter shows for a result, read back with an XML parser."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from xml.etree import ElementTree as ET
 

@@ -1,7 +1,5 @@
 """Tests of drawing a query result as charts in the terminal."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Tests of the block-character charts."""
 
-from __future__ import annotations
-
 from lake.output.terminal_plots import render_column_chart
 
 

@@ -1,7 +1,5 @@
 """Batches are split by the size of their text, which can be far larger than the batch."""
 
-from __future__ import annotations
-
 import duckdb
 import pyarrow as pa
 import pytest

@@ -1,7 +1,5 @@
 """Tests of turning DuckDB's errors into helpful messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.query.errors import NAMES_MAX, explain_query_error

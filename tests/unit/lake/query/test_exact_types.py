@@ -1,7 +1,5 @@
 """Numbers of 128 bits or more, and bit strings, leave a query with their value or not at all."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 

@@ -1,7 +1,5 @@
 """The requests of a remote lake: the format of version 1, newer versions, and malformed ones."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

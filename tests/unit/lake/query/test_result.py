@@ -1,7 +1,5 @@
 """Tests of the output formats of a query result."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The remote lake's client against a scripted server on loopback: cut-off results, foreign responses and passwords."""
 
-from __future__ import annotations
-
 import base64
 import io
 import socket

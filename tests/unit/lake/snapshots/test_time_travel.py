@@ -1,7 +1,5 @@
 """Tests of selecting a snapshot by transaction number, timestamp or relative time."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of validating `where` conditions and of pruning files by them."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 from typing import Any
 

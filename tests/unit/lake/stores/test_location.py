@@ -1,7 +1,5 @@
 """Tests of finding the lake that a data directory stands for."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

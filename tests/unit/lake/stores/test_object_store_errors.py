@@ -1,7 +1,5 @@
 """Tests of classifying and summarizing an object store's errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.stores.object_store_errors import (

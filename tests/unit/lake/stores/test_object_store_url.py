@@ -1,7 +1,5 @@
 """Tests of parsing an object store's URL and environment variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import StopError

@@ -1,7 +1,5 @@
 """Tests of the file names and paths in a lake."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

@@ -1,7 +1,5 @@
 """Tests of cleaning up the temporary folders of queries."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of `DirectoryStorage`, above all that `create()` is atomic and has one winner."""
 
-from __future__ import annotations
-
 import errno
 import multiprocessing
 import os

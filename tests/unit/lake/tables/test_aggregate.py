@@ -1,7 +1,5 @@
 """Tests of computing partial aggregates and of the SQL that merges them."""
 
-from __future__ import annotations
-
 import math
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Run the SQL of docs/reference/sql.md on rows from a device whose clock was not set."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

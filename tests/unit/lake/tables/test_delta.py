@@ -1,7 +1,5 @@
 """Tests of writing a table's Delta log: recovery after a power loss, direct commits and cleanup."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

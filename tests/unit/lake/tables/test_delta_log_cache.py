@@ -1,7 +1,5 @@
 """Tests of writing and reading a Delta log through local copies, as is done for an object store."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

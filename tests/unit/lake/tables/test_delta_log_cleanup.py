@@ -1,7 +1,5 @@
 """Which files of a Delta log expire when the clock has jumped."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.tables.delta_log_cleanup import find_expired_log_files

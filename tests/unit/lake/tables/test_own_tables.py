@@ -1,7 +1,5 @@
 """The list of Edgewater's own tables has every table that the source names."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of writing Parquet files. Readers skip files by their statistics, so those must never be wrong."""
 
-from __future__ import annotations
-
 import errno
 import io
 import math

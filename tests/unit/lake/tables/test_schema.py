@@ -1,7 +1,5 @@
 """Tests of conforming rows to a table's schema."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of the thread that publishes other processes' commits and releases an idle lease."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

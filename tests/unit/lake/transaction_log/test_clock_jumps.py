@@ -1,7 +1,5 @@
 """Which time is trusted after a series of readings of the clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

@@ -1,7 +1,5 @@
 """Tests of which staged files can be deleted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The invalidation journal must report every change, also after checkpoints and commits of older releases."""
 
-from __future__ import annotations
-
 import json
 import random
 

@@ -1,7 +1,5 @@
 """Tests of when the leader lease is free, and of renewing it during a long round of applying."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

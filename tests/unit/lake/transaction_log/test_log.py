@@ -1,7 +1,5 @@
 """Tests of the transaction log in storage: races, lost responses, checkpoints, paused writers and leases."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of the transaction log's state machine, with each reason for rejecting a record."""
 
-from __future__ import annotations
-
 import pytest
 
 from lake.transaction_log.checkpoint import RECORDS_BETWEEN_MIN, decode_checkpoint, encode_checkpoint, is_checkpoint_due

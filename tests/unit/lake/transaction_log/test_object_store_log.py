@@ -1,7 +1,5 @@
 """Tests of what the transaction log asks of an object store, and of what a handle that polls sees."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the encoding of log records: golden files, damage and newer versions."""
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 

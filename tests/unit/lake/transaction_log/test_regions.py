@@ -1,7 +1,5 @@
 """Regions may grow when they are merged, but must never lose a row."""
 
-from __future__ import annotations
-
 import random
 from datetime import date
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Test which acknowledgements are sent to which device, and when."""
 
-from __future__ import annotations
-
 from edgewater import limits
 from edgewater.protocol.acknowledgements import Acknowledgement
 from stream_jobs.bridge.acknowledgements import AcknowledgementQueue

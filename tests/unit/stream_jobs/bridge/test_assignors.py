@@ -1,7 +1,5 @@
 """Test how the group's leader gives whole partitions to bridges, and what it does if that would be uneven."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

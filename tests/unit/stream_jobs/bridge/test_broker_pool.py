@@ -1,7 +1,5 @@
 """Test the pool of MQTT broker connections with fake connections."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Iterable
 from typing import Any

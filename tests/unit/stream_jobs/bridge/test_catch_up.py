@@ -1,7 +1,5 @@
 """Test a bridge that starts far behind the end of the log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Test which bridges get shards, given the state of their loops and brokers."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

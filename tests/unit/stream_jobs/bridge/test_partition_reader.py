@@ -1,7 +1,5 @@
 """Append results that are applied together must have the same effect as when each is examined on its own."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

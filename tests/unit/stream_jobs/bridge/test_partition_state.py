@@ -1,7 +1,5 @@
 """Test the bridge's decisions for one partition: what it appends, reads back and acknowledges."""
 
-from __future__ import annotations
-
 from edgewater import limits
 from edgewater.protocol.acknowledgements import SpooledEpoch
 from edgewater.protocol.dedup import PartitionDedup

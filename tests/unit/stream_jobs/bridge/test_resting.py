@@ -1,7 +1,5 @@
 """A bridge sleeps longer while it has nothing to do, and only then."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from unittest import mock
 

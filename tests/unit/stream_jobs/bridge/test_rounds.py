@@ -1,7 +1,5 @@
 """A bridge works in rounds while many devices are sending, unless that would hold anybody back."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 

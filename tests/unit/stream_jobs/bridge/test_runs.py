@@ -1,7 +1,5 @@
 """The messages of one read are appended as a run for each partition, and only what is in the log is acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Test the whole bridge against a model of the message log, in hand-written schedules of events."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Test how shards are assigned to bridges, and the hello requests that follow an assignment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import ANY
 

@@ -1,7 +1,5 @@
 """Test how a bridge rewrites shard tables after their topic was truncated."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test how due markers and shard owners are derived from shard tables and deduplication states."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

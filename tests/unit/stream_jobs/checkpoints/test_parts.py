@@ -1,7 +1,5 @@
 """Test checkpoints that are written in several records."""
 
-from __future__ import annotations
-
 import itertools
 
 import msgspec

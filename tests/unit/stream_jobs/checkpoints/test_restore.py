@@ -1,7 +1,5 @@
 """Test checkpoints and restoring a partition, against a model of the message log."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import DecodeError, LimitError, StopError

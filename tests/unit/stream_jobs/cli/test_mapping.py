@@ -1,7 +1,5 @@
 """Tests for `edgewater mapping check` and `presets`, which start no service."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

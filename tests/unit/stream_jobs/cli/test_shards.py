@@ -1,7 +1,5 @@
 """Tests for `edgewater shards` on an in-memory log."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater import limits

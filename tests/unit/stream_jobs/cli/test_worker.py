@@ -1,7 +1,5 @@
 """Tests for `edgewater worker run`: its options, logging and exit status."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

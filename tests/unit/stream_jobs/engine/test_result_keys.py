@@ -1,7 +1,5 @@
 """Tests for telling an edit of a query's keys from an edit of its formulas or its spelling."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.engine.result_keys import list_changed_keys

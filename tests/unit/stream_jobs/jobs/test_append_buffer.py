@@ -1,7 +1,5 @@
 """Tests that the rows appended in one transaction get compatible schemas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

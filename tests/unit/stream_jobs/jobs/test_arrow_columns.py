@@ -1,7 +1,5 @@
 """Tests for converting batches from the wire format to one Arrow table."""
 
-from __future__ import annotations
-
 from array import array
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """When a step that fails for some rows counts as failing."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

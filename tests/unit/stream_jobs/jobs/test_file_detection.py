@@ -1,7 +1,5 @@
 """Tests for detecting whether a file given to `edgewater up` holds functions or a job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

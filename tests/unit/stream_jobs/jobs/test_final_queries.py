@@ -1,7 +1,5 @@
 """Tests for the definition of queries with `final=`, for the watermark, and for the window macros."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests for defining jobs and running their stateless steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pyarrow as pa

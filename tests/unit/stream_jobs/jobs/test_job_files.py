@@ -1,7 +1,5 @@
 """The version of a job covers its modules and data files, and nothing that changes by itself."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for loading job files, and for the errors that invalid files produce."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

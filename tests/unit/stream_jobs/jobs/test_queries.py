@@ -1,7 +1,5 @@
 """Tests for a job's SQL views: how they are validated, stored and read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import duckdb

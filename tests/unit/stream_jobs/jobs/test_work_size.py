@@ -1,7 +1,5 @@
 """Tests for sizing the work of a step by the time of its function."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

@@ -1,7 +1,5 @@
 """Test that the Kafka ACLs give each service what it needs, and nothing more."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

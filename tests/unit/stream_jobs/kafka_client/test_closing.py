@@ -1,7 +1,5 @@
 """Test that closing a log client leaks nothing, since a process may reconnect for months."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Test when a consumer of the embedded log receives records."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Records that bypass kafka-python's `send()` must be encoded and answered exactly as its own are."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Test that every unsafe topic setting is reported with the required value and the next step."""
 
-from __future__ import annotations
-
 import functools
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Test messages with thousands of readings, and the limits beyond them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that two senders of one short name become two devices, and that each keeps its device."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from unittest import mock

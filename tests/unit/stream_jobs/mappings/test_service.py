@@ -1,7 +1,5 @@
 """Test the mapping service without a broker: subscriptions, backpressure, acknowledgements and dead letters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test the MQTT connection against a minimal fake broker: partial reads, backpressure, disconnects, invalid data."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import select

@@ -1,7 +1,5 @@
 """Test that connection options reach the operating system and paho."""
 
-from __future__ import annotations
-
 import socket
 
 from edgewater.system.network import listen_addresses

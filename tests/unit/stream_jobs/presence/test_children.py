@@ -1,7 +1,5 @@
 """When a gateway's children and metered devices count as silent, and what the bridge does with a batch of children."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import Any

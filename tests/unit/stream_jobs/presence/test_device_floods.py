@@ -1,7 +1,5 @@
 """A mapping that makes a device of each message is named in the status, and a real fleet only until it sends again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A full tracker forgets devices of the mapping that makes the new names."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.presence.tracker import PresenceTracker

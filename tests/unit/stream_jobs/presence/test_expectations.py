@@ -1,7 +1,5 @@
 """The status does not count a device that is retired, or that is silent and not expected, as a problem."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

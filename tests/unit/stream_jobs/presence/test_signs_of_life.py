@@ -1,7 +1,5 @@
 """Test which messages show that a device is online, what a restart remembers, and the report of a wrong clock."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

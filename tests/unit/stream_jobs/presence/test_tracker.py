@@ -1,7 +1,5 @@
 """Test device presence tracking: eviction, the order and size of the status, and silence detection."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

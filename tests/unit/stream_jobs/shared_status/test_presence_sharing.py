@@ -1,7 +1,5 @@
 """Test what a bridge or mapping publishes about its devices, and what it takes over."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

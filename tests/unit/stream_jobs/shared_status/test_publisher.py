@@ -1,7 +1,5 @@
 """Test the publisher with a fake topic. Its thread runs one round at a time, while the test waits."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

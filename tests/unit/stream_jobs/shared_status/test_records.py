@@ -1,7 +1,5 @@
 """Test the format of the records in `edgewater.status`."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The worker's handling of batches with the rows of a gateway's children."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.protocol import columns, wire

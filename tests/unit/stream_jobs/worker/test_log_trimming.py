@@ -1,7 +1,5 @@
 """Tests that trimming never deletes records that a consumer still needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock

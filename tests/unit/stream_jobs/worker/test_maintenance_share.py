@@ -1,7 +1,5 @@
 """Test how much time a worker's maintenance and `lake maintain` take. Work and sleep only advance a manual clock."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 from unittest.mock import Mock

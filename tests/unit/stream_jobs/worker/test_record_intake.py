@@ -1,7 +1,5 @@
 """Tests for `RecordIntake`, without a service, a log or a lake: offsets, the schedule and backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Tests for holding retention back while `edgewater up` starts its jobs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater.status.services import UpStatus

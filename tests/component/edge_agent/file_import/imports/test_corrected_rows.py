@@ -1,7 +1,5 @@
 """Test imports that overlap rows which `devices correct-readings` has changed."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A preview names the devices and reads the times as the import does."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of importing the history of a gateway's children."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

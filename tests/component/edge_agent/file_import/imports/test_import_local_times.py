@@ -1,7 +1,5 @@
 """A recording of local times gets its true times through a mapping, as a table of the same rows does."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """Test imports through a mapping, and of line protocol without one."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

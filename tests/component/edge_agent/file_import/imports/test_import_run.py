@@ -1,7 +1,5 @@
 """Test that an import delivers each row to its device's spool exactly once, even if it crashes."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import random

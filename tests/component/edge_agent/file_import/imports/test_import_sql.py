@@ -1,7 +1,5 @@
 """Test `edgewater import --sql`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test overlapping imports, replacing and undoing. `tests/property/test_import_model.py` combines them at random."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Test imports of periods for which the lake has live readings."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test `--only-new`, which keeps the stored values and adds the readings at other times."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test how a replay reads rows and positions from a file, and how it reports invalid rows and files."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

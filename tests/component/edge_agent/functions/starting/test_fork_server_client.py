@@ -1,7 +1,5 @@
 """The fork server: forked processes behave like spawned ones, and none outlives the agent."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal
@@ -61,7 +59,7 @@ def alive(pid: int) -> bool:
     """Return True if the process is running and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

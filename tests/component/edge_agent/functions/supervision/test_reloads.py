@@ -1,7 +1,5 @@
 """Reloading and stopping real function processes: every row and message is kept, or counted."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

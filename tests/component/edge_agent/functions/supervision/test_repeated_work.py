@@ -1,7 +1,5 @@
 """A function that keeps getting new processes does not repeat its work in a loop."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.supervision.deployed_sources import DeployedSource

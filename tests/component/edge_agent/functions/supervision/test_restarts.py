@@ -1,7 +1,5 @@
 """Which failing functions get a new process, and which retained messages that process gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.supervision.deployed_sources import DeployedSource

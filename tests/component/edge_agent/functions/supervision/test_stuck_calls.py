@@ -1,7 +1,5 @@
 """What the agent learns about calls that do not fail: where one is stuck, and hints on its result."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The IPC frames, the runner inside a function's process, and the supervisor inside the agent."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

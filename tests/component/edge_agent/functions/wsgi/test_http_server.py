@@ -1,7 +1,5 @@
 """Serving a WSGI app over real sockets: the HTTP protocol, the limits, and misbehaving clients."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import json

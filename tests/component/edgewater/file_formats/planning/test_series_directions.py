@@ -1,7 +1,5 @@
 """Rows in autumn's repeated hour get their true times, however a fleet's file is sorted."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from zoneinfo import ZoneInfo

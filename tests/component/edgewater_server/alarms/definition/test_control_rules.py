@@ -1,7 +1,5 @@
 """Test rules with `set` and `force` against a lake: in the service, and in the commands that check them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

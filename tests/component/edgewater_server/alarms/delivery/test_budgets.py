@@ -1,7 +1,5 @@
 """New alarms exceed the default `per_hour` after a growing pause. A written one is a hard limit."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

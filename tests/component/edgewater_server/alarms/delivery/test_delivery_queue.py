@@ -1,7 +1,5 @@
 """Delivery of notifications: mail, chat, webhooks, failing servers, exported rows and Home Assistant."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

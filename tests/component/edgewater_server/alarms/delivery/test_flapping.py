@@ -1,7 +1,5 @@
 """A flapping alarm beside other alarms: the share of `per_hour`, turns and order at programs, and the warning."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

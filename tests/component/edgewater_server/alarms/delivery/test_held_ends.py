@@ -1,7 +1,5 @@
 """The end of a shared silence tells each receiver the truth about its own devices."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

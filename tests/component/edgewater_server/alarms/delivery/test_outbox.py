@@ -1,7 +1,5 @@
 """The outbox and the sender on a simulated clock: where messages go after failures, edits and restarts."""
 
-from __future__ import annotations
-
 import stat
 from datetime import timedelta
 from types import SimpleNamespace

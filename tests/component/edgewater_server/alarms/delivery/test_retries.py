@@ -1,7 +1,5 @@
 """When a failed message is sent again, on a simulated clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The export to Home Assistant at a real broker: restarts, and readings that have come from Home Assistant."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What each rule watches, and the warning for a rule that watches nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime

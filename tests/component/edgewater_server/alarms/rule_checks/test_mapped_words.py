@@ -1,7 +1,5 @@
 """A rule on a word that a mapping stores as a number matches that number, or gets a warning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Warnings about alarm rules and results."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

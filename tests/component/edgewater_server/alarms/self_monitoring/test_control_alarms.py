@@ -1,7 +1,5 @@
 """Who learns of a control's problem, and when. The real service reads its own problems back, as from its status."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The alarm about the lake ends where it was told, although the lake can store nothing about it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Rules with `problems = true`, from the services' statuses to a receiver."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Silence during an outage of one mapping, with the real alarm service and the status of a real mapping service."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`silent` rules on a server that restarts every night, in the real service and with the real presence tracker."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """`silent` rules with a `reading`, in the real service, on a real lake and with the real presence tracker."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Alarm conditions and acknowledgements. Thresholds are compared with a simple model for any order of arrival."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Mail during and after a mute, with the alarm service, a real SMTP server, the command and the console's API."""
 
-from __future__ import annotations
-
 import getpass
 import json
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """One rule for all customers: what each receiver with a selector gets, and that it learns nothing of the others."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

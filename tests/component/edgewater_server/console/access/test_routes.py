@@ -4,8 +4,6 @@ No answer may contain zebra's marked names and values. To find counts too, each 
 which zebra does not exist. `alarms/test_customer_mails.py` searches the mails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Counters' panels read few rows. They are compared with `counter_increase` over all raw rows."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The error of a failing stored table names a device. The operator anna gets it, and the customer oak never does."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import psycopg

@@ -1,7 +1,5 @@
 """Panels and the overview with more fridges than they have room for, and with selectors."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

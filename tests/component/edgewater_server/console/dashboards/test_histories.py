@@ -1,7 +1,5 @@
 """Refreshes of a range that has ended: they run no query while it stays the same, and always equal a first answer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

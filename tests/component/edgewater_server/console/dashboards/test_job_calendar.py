@@ -1,7 +1,5 @@
 """Panels and downloads of a job's days and months, on pages in other zones than the job's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

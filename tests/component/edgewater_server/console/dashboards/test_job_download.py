@@ -1,7 +1,5 @@
 """The download of a dashboard's results of jobs, by the operator anna and the customer oak."""
 
-from __future__ import annotations
-
 import csv
 import io
 import math

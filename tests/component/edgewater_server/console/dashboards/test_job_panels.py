@@ -1,7 +1,5 @@
 """Panels over the tables and views of jobs, compared with the rows that were written."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter

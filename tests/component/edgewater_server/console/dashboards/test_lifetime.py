@@ -1,7 +1,5 @@
 """One dashboard over a year, compared with plain SQL on the raw readings while its lake changes."""
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """The markers and the tracks of a map."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, datetime

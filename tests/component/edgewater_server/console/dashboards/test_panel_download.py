@@ -1,7 +1,5 @@
 """The files of a dashboard's panels of readings and of SQL, for the operator anna and the customer oak."""
 
-from __future__ import annotations
-
 import csv
 from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """The data of a dashboard's panels, compared with the rows that were written."""
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

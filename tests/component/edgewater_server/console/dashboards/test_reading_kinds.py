@@ -1,7 +1,5 @@
 """Panels of counters and states, compared with what simulated devices have really used and done."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

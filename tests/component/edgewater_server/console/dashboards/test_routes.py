@@ -1,7 +1,5 @@
 """The routes of dashboards, as an editor and a viewer use them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A shared dashboard and the download of readings, as two customers use them."""
 
-from __future__ import annotations
-
 import csv
 import io
 from concurrent.futures import ThreadPoolExecutor

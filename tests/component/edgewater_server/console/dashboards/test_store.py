@@ -1,7 +1,5 @@
 """Dashboards in the lake: concurrent edits, maintenance, backups and object stores."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Sort a Table and mark its values beyond limits, for the operator anna and the customer oak."""
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A panel that lists a job's rows, and its download, for the operator anna and the customers oak and new."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """The meaning of a job's `ts`, compared with the times that its query really gives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, time, timedelta
 from zoneinfo import ZoneInfo

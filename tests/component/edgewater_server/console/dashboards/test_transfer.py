@@ -1,7 +1,5 @@
 """`edgewater dashboards export` and `import`."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Downloads and charts of periods that retention has thinned, as a customer gets them."""
 
-from __future__ import annotations
-
 import csv
 import io
 import time

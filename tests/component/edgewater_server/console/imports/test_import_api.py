@@ -1,7 +1,5 @@
 """File uploads in the console: the preview, the rejections, and the cleanup."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test that a host whose project differs from the first host's does no harm to the lake that they share."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that of several first hosts with one lake, only the latest replacement defines the project."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

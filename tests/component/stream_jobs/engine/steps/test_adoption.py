@@ -1,7 +1,5 @@
 """Test continuing from the state of an earlier release. tests/compatibility/releases has a real sample."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the backfill of a slow step: the size of its parts, and the progress that it shows."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

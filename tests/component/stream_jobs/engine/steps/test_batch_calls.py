@@ -1,7 +1,5 @@
 """Tests for stored steps (`stored=True`), which get the rows of the lake in batches."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Tests for the warning that one key has most of a step's backlog. The step takes 10 ms for a row."""
 
-from __future__ import annotations
-
 import json
 import time
 

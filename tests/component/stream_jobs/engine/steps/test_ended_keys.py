@@ -1,7 +1,5 @@
 """Keys that `forget=` has ended are freed, but only once no row can reach them."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import timedelta
 from pathlib import Path

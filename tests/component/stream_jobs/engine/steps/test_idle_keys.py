@@ -1,7 +1,5 @@
 """The queue of idle keys equals a scan of all keys, and a pass without rows looks at none."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import sys

@@ -1,7 +1,5 @@
 """Test that a step's work for a row does not depend on the number of its keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.engine.steps import feeding, step_share

@@ -1,7 +1,5 @@
 """Tests that batches and restarts never change the results of a stateful step, and that failures leave no trace."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import queue

@@ -1,7 +1,5 @@
 """A saved view keeps a step's results, and another key, input, window or first table is judged like a rerun."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Steps with the same input read it once, and never get rows that were read for another question."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for `key=` steps on a lake: what the function is given, and what its tables hold afterwards."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from datetime import timedelta

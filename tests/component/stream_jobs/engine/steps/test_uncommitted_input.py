@@ -1,7 +1,5 @@
 """Rows that a step takes from memory have the order, the keys and the hashes that a query gives them."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime, timedelta
 

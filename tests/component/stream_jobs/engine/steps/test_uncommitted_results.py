@@ -1,7 +1,5 @@
 """When a step's results are committed. The model of derived tables checks that none is lost or doubled."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

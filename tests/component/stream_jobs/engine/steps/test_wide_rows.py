@@ -1,7 +1,5 @@
 """A step over `wide` gets the rows, keys and hashes of the view, without planning its pivot."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the Faust integration that need no message log."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

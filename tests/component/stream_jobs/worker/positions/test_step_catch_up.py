@@ -1,7 +1,5 @@
 """After any edit of a job, each stateless step gets every row once, or the rows that it misses are reported."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """A step of the server's unset clock is reported, and stored once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Warnings about the views of jobs that cannot be read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Tests for committing a micro-batch, with retries and fencing."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

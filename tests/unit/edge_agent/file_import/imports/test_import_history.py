@@ -1,7 +1,5 @@
 """Test the questions about files that have grown or have several tables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

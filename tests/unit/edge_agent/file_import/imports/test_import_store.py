@@ -1,7 +1,5 @@
 """Test the transactions of the import store."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

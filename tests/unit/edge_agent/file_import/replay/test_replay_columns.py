@@ -1,7 +1,5 @@
 """Test which columns of a replayed file become readings, how cells are parsed, and which rows are rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that a replay recognizes a file by its content and options, whatever its name."""
 
-from __future__ import annotations
-
 import itertools
 
 import msgspec

@@ -1,7 +1,5 @@
 """Test replays of files with many devices, many unreadable rows, or a last line that grows."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

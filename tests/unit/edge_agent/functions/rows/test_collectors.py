@@ -1,7 +1,5 @@
 """Collecting return values into batches: column types, row shapes, limits and error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone

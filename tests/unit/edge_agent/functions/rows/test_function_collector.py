@@ -1,7 +1,5 @@
 """The rows of children, and arrays and bytes as values."""
 
-from __future__ import annotations
-
 import math
 from array import array
 

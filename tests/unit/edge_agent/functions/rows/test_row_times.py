@@ -1,7 +1,5 @@
 """A dict's `ts`, `time` or `timestamp` dates its rows, however the function is called."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

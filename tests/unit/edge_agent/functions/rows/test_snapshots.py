@@ -1,7 +1,5 @@
 """A yielded row is stored as it was at its `yield`, even if the generator fills the same objects again."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.testing import FunctionKit

@@ -1,7 +1,5 @@
 """The tracebacks and the output of real function processes, as the agent logs them."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """Secrets are masked however the output is split or spelled."""
 
-from __future__ import annotations
-
 import json
 import os
 from urllib.parse import urlencode

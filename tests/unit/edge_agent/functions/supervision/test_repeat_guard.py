@@ -1,7 +1,5 @@
 """What the processes of a function that keeps failing may repeat, over hours of simulated time."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.api import FunctionDeclaration

@@ -1,7 +1,5 @@
 """The thresholds and the backoff for restarts of a function that keeps failing."""
 
-from __future__ import annotations
-
 import pytest
 
 from edge_agent.functions.ipc_messages import CounterReport

@@ -1,7 +1,5 @@
 """The parts of a secret are masked in what libraries print, and the rest of an error stays readable."""
 
-from __future__ import annotations
-
 import base64
 import socket
 

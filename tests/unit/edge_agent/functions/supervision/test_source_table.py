@@ -1,7 +1,5 @@
 """Deploying, switching and removing real function processes. See also `test_reloads.py`."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The WSGI error middleware: which responses pass through, what an exception becomes, and what is logged."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

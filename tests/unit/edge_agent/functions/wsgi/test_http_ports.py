@@ -1,7 +1,5 @@
 """The agent's listening sockets: port assignment, errors and warnings."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from pathlib import Path

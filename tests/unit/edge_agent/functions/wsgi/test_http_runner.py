@@ -1,7 +1,5 @@
 """HttpRunner, run in a thread: receiving its socket, serving, reporting and exiting."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

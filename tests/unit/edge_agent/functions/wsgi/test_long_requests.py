@@ -1,7 +1,5 @@
 """When a WSGI process counts as hung, and when it is only running long gateway calls."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

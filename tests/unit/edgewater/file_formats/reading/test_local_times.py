@@ -1,7 +1,5 @@
 """Convert a file's local times to UTC."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 

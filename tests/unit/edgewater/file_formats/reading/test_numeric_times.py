@@ -1,7 +1,5 @@
 """Parse timestamps that are numbers."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.file_formats.reading.numeric_times import parse_numeric_times

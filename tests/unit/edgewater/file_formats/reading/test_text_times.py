@@ -1,7 +1,5 @@
 """Parse columns of times that are written as text."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

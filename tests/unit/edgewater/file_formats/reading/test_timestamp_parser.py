@@ -1,7 +1,5 @@
 """Timestamps and time zones in replayed files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

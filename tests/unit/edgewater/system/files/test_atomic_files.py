@@ -1,7 +1,5 @@
 """A replacement syncs what was asked for, in order, and leaves the old file intact if it fails."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

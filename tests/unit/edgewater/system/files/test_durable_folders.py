@@ -1,7 +1,5 @@
 """Creating folders that survive a power loss."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Durable writes sync every file after its last write and every folder after its last new entry."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A file's version notices changes that the modification time alone would hide."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

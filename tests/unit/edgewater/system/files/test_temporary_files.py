@@ -1,7 +1,5 @@
 """Tests for the choice of the folder for large temporary files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

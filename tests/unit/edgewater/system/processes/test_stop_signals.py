@@ -1,7 +1,5 @@
 """SIGTERM and SIGINT reach the handler, even in a process that started with them ignored."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Test the parsing of controls and of `set` and `force`, and the warnings about them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Validation of the receivers' settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.cli.main import main

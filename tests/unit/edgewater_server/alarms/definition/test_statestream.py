@@ -1,7 +1,5 @@
 """Recognize the mappings that store Home Assistant's states."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater_server.alarms.definition.statestream import StatestreamDevices

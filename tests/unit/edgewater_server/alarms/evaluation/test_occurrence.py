@@ -1,7 +1,5 @@
 """The numbers and names in the texts of alarms."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """The availability and the device classes of Home Assistant's sensors."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 

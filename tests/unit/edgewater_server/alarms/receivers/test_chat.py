@@ -1,7 +1,5 @@
 """Chat messages, sent through apprise to a local web server."""
 
-from __future__ import annotations
-
 import json
 import logging
 import select

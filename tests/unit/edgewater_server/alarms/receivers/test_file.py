@@ -1,7 +1,5 @@
 """The file receiver's lines are whole, and on the disk when they count as sent."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Mail, sent to aiosmtpd."""
 
-from __future__ import annotations
-
 import base64
 import smtplib
 import socket

@@ -1,7 +1,5 @@
 """Test which log a Kafka receiver without a server uses."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import StopError

@@ -1,7 +1,5 @@
 """Webhooks, sent to a local web server."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """The deadline of a silence across outages, and the history that it is computed from."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Test silence alarms on a cluster whose bridges have forgotten their devices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Who runs a cluster's alarms through restarts and failures, with a simulated group and simulated time."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from types import SimpleNamespace
 

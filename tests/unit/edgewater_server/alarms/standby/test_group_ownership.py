@@ -1,7 +1,5 @@
 """Test the role of an alarm service whose group does not answer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

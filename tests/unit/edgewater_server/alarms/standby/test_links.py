@@ -1,7 +1,5 @@
 """What an alarm service reports about its lake and its loop."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

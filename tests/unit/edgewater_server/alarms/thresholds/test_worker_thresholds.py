@@ -1,7 +1,5 @@
 """Tests for the thresholds that the alarm service passes to the worker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from edgewater_server.alarms.definition.config import AlarmConfig

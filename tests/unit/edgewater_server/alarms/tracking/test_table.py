@@ -1,7 +1,5 @@
 """Tests for the changes that users make to the table of alarms."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Test the log of the console's sign-ins and changes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

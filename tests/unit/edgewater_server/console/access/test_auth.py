@@ -1,7 +1,5 @@
 """Console sign-in, roles, sessions and the users file."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

@@ -1,7 +1,5 @@
 """The console behind a reverse proxy or a forwarded port."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urljoin, urlsplit

@@ -1,7 +1,5 @@
 """Decoding of the dashboard document."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Sharing and pacing of dashboard refreshes, with a clock that only computations and tests advance."""
 
-from __future__ import annotations
-
 import asyncio
 from threading import Event
 from typing import Any

@@ -1,7 +1,5 @@
 """The tracebacks on a device's page, in a stack without a controller."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A delay of a user's job does not affect the pages that show only readings."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The routes for Grafana's Infinity data source: every query of the dashboard, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

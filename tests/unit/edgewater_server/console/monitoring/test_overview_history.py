@@ -1,7 +1,5 @@
 """A console that starts late shows the past that `edgewater up` has recorded."""
 
-from __future__ import annotations
-
 import io
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Prometheus metrics: strict conformance to the text format, counter resets, and the alerting rules."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

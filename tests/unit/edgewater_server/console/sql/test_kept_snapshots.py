@@ -1,7 +1,5 @@
 """How long the console keeps the snapshots of remote lakes. Strings stand in for the snapshots."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

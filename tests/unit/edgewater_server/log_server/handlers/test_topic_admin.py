@@ -1,7 +1,5 @@
 """Tests for describing and incrementally changing topic settings."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

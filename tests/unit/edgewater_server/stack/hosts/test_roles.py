@@ -1,7 +1,5 @@
 """Test what `up` starts and refuses on the hosts of a cluster. The services, Kafka, the bucket and the CA are fakes."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

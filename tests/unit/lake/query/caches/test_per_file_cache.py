@@ -1,7 +1,5 @@
 """Tests that the per-file cache reads only new files and never returns stale results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """When a cached result is used again, and the cache's limits."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 import pytest
 

@@ -1,7 +1,5 @@
 """Calendar days and buckets in a reader's time zone, compared with Python's `zoneinfo`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """The analysis of a query, compared with the tables without which DuckDB cannot run it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import duckdb

@@ -1,7 +1,5 @@
 """A query may call only the table functions that are listed as allowed."""
 
-from __future__ import annotations
-
 import duckdb
 import pytest
 

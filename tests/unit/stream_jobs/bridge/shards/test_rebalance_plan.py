@@ -1,7 +1,5 @@
 """Test adding partitions, sampling the load of shards, and planning a rebalance."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

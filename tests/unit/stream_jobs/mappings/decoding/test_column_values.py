@@ -1,7 +1,5 @@
 """Test how a mapping with `columns` reads values, and how its batches carry the odd ones."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Test decoding third-party messages: Zigbee2MQTT, Tasmota, plain values and invalid payloads."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

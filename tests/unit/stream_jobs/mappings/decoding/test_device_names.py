@@ -1,7 +1,5 @@
 """Test that a running mapping reports names that share a device, and names that have two."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.system.clock import ManualClock

@@ -1,7 +1,5 @@
 """Test that a mapping's keys apply to the fields that the user sees in a message, with every preset and format."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The items of one live message get their true times in autumn's repeated hour."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

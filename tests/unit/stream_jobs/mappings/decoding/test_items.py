@@ -1,7 +1,5 @@
 """Test the keys for nested payloads and unusual values: `items` with `*`, `prefix`, `units` and `time_format`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

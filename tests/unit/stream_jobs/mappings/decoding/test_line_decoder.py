@@ -1,7 +1,5 @@
 """Test what becomes of bad lines, of timestamps and of tags in line protocol."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.protocol.dead_letter_records import decode_dead_letter

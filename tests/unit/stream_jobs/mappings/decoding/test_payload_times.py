@@ -1,7 +1,5 @@
 """Test parsing the timestamps of third-party devices."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.mappings.decoding.payload_times import parse_time_us

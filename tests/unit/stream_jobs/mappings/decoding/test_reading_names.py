@@ -1,7 +1,5 @@
 """Test that long reading names are shortened without collisions."""
 
-from __future__ import annotations
-
 import json
 
 from stream_jobs.mappings.decoding.reading_names import shorten_reading_name

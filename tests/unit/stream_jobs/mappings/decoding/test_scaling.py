@@ -1,7 +1,5 @@
 """Test the keys `scale` and `offset` of a mapping."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.cli.main import main

@@ -1,7 +1,5 @@
 """Test the key `texts`, the digits of large integers, and the spellings of numbers."""
 
-from __future__ import annotations
-
 import json
 import struct
 from types import SimpleNamespace

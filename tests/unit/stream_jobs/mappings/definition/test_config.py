@@ -1,7 +1,5 @@
 """Test parsing `[[mappings]]` tables. Each error must give its line, the value and the next step."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Run presets without further keys side by side on the messages of their systems."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

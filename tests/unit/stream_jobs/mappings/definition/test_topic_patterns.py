@@ -1,7 +1,5 @@
 """Test topic patterns and name templates."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 

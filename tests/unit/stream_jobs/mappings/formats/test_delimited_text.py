@@ -1,7 +1,5 @@
 """Test the format `text`: pairs of names and values, and separated values."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import DecodeError

@@ -1,7 +1,5 @@
 """Test proposing a format, the hint for binary payloads, and the keys that go with a format."""
 
-from __future__ import annotations
-
 import gzip
 
 import cbor2

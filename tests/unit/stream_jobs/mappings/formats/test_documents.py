@@ -1,7 +1,5 @@
 """Test mappings of MessagePack, CBOR and JSON inside strings."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 from decimal import Decimal

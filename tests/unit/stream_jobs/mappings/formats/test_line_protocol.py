@@ -1,7 +1,5 @@
 """Test mappings of InfluxDB's line protocol."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import DecodeError

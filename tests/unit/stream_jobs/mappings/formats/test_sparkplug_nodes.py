@@ -1,7 +1,5 @@
 """Test mappings of Sparkplug B: datatypes, aliases, deaths and rebirth requests."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

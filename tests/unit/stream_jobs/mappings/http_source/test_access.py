@@ -1,7 +1,5 @@
 """Test the settings of HTTP mappings: tokens, plain HTTP and trusted proxies. Nothing here opens a port."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import SettingsError

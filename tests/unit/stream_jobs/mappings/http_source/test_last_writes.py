@@ -1,7 +1,5 @@
 """Test which lines of line protocol are skipped after a request that was answered."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Test the parsing of requests. The oracle is uvicorn with h11, which gets the same bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import re

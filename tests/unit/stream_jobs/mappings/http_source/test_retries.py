@@ -1,7 +1,5 @@
 """Test which repeated requests are new, before and after a wrong HTTP mapping is corrected."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import closing

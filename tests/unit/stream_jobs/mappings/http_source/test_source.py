@@ -1,7 +1,5 @@
 """Test retries, turns and query strings of HTTP mappings. The test plays the main loop, the clients and the log."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Test when HTTP requests are admitted."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

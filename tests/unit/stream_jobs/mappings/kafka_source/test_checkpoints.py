@@ -1,7 +1,5 @@
 """Test the plan that is committed with an offset, so that a chunk's batches get the same numbers after a crash."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

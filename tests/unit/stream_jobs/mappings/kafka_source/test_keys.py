@@ -1,7 +1,5 @@
 """Test what a mapping makes of the keys and tombstones of a Kafka topic."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

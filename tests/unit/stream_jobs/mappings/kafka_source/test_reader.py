@@ -1,7 +1,5 @@
 """Test from which offset a mapping resumes a Kafka topic."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

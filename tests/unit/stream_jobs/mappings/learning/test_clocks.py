@@ -1,7 +1,5 @@
 """Test how `mapping learn` judges the clocks of devices."""
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the proposals of `edgewater mapping learn`, and how presets decode the messages of their systems."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

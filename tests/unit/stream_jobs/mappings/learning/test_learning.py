@@ -1,7 +1,5 @@
 """Test what `edgewater mapping learn` proposes for unknown payloads, and what it says where it cannot be sure."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that `mapping learn` gives each recognized system one mapping, which stores each value once."""
 
-from __future__ import annotations
-
 import random
 import tomllib
 from collections import defaultdict

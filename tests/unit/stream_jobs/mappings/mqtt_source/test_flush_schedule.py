@@ -1,7 +1,5 @@
 """Count the flushes that a simulated broker causes."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Test when MQTT messages are acknowledged, and which redeliveries are recognized."""
 
-from __future__ import annotations
-
 from stream_jobs.mappings.mqtt_source.pubacks import PubackQueue
 from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.mqtt_client.packets import PublishRun

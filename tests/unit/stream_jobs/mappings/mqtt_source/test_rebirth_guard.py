@@ -1,7 +1,5 @@
 """Test which lost connections make a mapping stop asking for Sparkplug births."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.mappings.mqtt_source.rebirth_guard import PROOF_S, RebirthGuard

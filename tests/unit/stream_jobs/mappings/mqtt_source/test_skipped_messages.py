@@ -1,7 +1,5 @@
 """What the status says about messages that the mapping service acknowledges without storing them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run the mapping service of a further host with its outbox. The test plays the worker that copies tombstones."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

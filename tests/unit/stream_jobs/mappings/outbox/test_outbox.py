@@ -1,7 +1,5 @@
 """Run the mapping service with its outbox on real files. The oracle is what deduplication accepts from the log."""
 
-from __future__ import annotations
-
 import errno
 import json
 import random

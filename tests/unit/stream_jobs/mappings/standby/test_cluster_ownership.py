@@ -1,7 +1,5 @@
 """Test which hosts of a cluster run a mapping. The group is a mock, and nothing connects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest import mock

@@ -1,7 +1,5 @@
 """Test which mapping service is elected as the owner of each mapping."""
 
-from __future__ import annotations
-
 import pytest
 
 from stream_jobs.failover import LinkReport

@@ -1,7 +1,5 @@
 """Test when a mapping service asks its group for another election."""
 
-from __future__ import annotations
-
 import json
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Test which mappings of `edgewater up` take part in the election."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test which mappings of one name count as reading the same source."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

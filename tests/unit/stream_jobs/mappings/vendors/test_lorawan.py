@@ -1,7 +1,5 @@
 """Test that ChirpStack's battery level is stored only if the device has measured it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that each press of a Shelly's button is also stored under that button's name."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

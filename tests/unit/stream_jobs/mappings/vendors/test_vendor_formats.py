@@ -1,7 +1,5 @@
 """Test that presets tell values, messages without values, and messages that they do not understand apart."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Test the keep-alives against the timeout and the payloads that Victron documents."""
 
-from __future__ import annotations
-
 import json
 
 from stream_jobs.mappings.vendors.victron import KeepAliveSchedule

@@ -1,7 +1,5 @@
 """Test how decoded items are collected into batches."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

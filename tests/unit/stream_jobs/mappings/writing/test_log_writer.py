@@ -1,7 +1,5 @@
 """Test the mapping's log writer: numbering, order, failures, a recreated log and shard moves."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test the mapping's shared producer sessions, and how a worker handles their multi-device batches."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test how a mapping finds a moved shard in a long log."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.protocol.shard_tables import encode_table, next_shard_table

@@ -1,7 +1,5 @@
 """Tests for the buffer between the consumer and the micro-batches."""
 
-from __future__ import annotations
-
 from edgewater import limits
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, OfferResult, RecordBuffer, estimate_memory_bytes
 from tests.support.fakes.worker_fakes import readings_message

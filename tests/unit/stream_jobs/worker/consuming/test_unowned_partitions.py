@@ -1,7 +1,5 @@
 """Tests that a worker without partitions exits if, and only if, some partitions have no owner."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 

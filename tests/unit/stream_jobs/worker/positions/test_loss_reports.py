@@ -1,7 +1,5 @@
 """Test what a worker reports when its log does not continue from the lake's positions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 

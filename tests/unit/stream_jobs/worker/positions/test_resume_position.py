@@ -1,7 +1,5 @@
 """Tests for restoring a partition from the lake's position and the state of the message log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a partition waits at an IN marker until the lake has the old partition, while others continue."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from edgewater.protocol.dedup import PartitionDedup

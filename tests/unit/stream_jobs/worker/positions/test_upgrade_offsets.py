@@ -1,7 +1,5 @@
 """Which named jobs have skipped a batch, given the lake's positions."""
 
-from __future__ import annotations
-
 import pytest
 
 from edgewater.errors import RejectError

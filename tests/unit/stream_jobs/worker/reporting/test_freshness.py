@@ -1,7 +1,5 @@
 """Tests for measuring how old rows are when they become queryable."""
 
-from __future__ import annotations
-
 import pyarrow as pa
 
 from stream_jobs.worker.reporting.freshness import WINDOW_S, FreshnessTracker

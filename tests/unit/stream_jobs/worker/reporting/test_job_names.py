@@ -1,7 +1,5 @@
 """Warnings about the steps and queries of jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Batches that are decoded by a known layout must give exactly what decoding each on its own gives."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests for processing one micro-batch: valid rows, duplicates, gaps and undecodable records."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import zlib

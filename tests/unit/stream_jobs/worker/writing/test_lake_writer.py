@@ -1,7 +1,5 @@
 """Tests for `LakeWriter`: concurrent schema changes, restarts of the log, failing steps and users' jobs."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from concurrent.futures import wait

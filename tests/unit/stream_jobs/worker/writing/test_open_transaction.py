@@ -1,7 +1,5 @@
 """The minutes of a worker's transaction, which may stay open while `readings_1m` is switched."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests for `ThresholdWatch`: which readings end the worker's wait for the next micro-batch."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 
