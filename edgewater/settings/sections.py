@@ -19,7 +19,7 @@ SECTIONS = {
     "bridge": "stream_jobs.bridge.settings:BridgeSettings",
     "worker": "stream_jobs.worker.settings:WorkerSettings",
     "mapping": "stream_jobs.mappings.settings:MappingSettings",
-    "console": "edgewater_server.console_settings:ConsoleSettings",
+    "console": "edgewater_server.stack_files.console_settings:ConsoleSettings",
     "display": "edgewater.settings.display:DisplaySettings",
     "gateway": "edgewater_server.gateway.settings:GatewaySettings",
     "controller": "edgewater_server.controller.settings:ControllerSettings",

@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple
 
 from edgewater.errors import SettingsError
-from edgewater_server.console_settings import ConsoleSettings
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 # The origin goes into a header, and a content security policy cannot name an IPv6 address.
 _URL = re.compile(r"(?P<origin>https?://[A-Za-z0-9.-]+(?::[0-9]{1,5})?)/[!-~]+")

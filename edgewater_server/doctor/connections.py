@@ -9,9 +9,9 @@ from pathlib import Path
 from edgewater.errors import EdgewaterError
 from edgewater.settings.toml_file import TomlFile
 from edgewater.text.doctor_findings import Finding
+from edgewater_server.stack.kafka_connection import check_kafka
+from edgewater_server.stack.lake_connection import check_lake
 
-from .kafka_connection import check_kafka
-from .lake_connection import check_lake
 from .mqtt_connection import check_mqtt
 
 FAILED = "FAIL"

@@ -18,13 +18,13 @@ from pathlib import Path
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_STATUS
 from edgewater.system.files.durable_copies import copy_database, copy_file
+from edgewater_server.stack_files.manifest import LOG_DATABASES
 
 from .damage import describe_damage, format_repair_advice
 from .recovery import recover_partition
 from .segment import list_damaged_offsets
 from .synced_offset import load_synced_offset, store_synced_offset
 
-DATABASES = ("offsets.sqlite", "catalog.sqlite")
 MAX_ATTEMPTS = 10
 _SEGMENT = re.compile(r"(\d{20})(?:\.\d+)?\.log")
 
@@ -43,7 +43,7 @@ def copy_log(source: Path, target: Path) -> dict[int, int]:
             _copy_partition(folder, target / folder.name)
 
     # Copy the databases last, so that their producer ids and log start offsets are never older than the segments.
-    for name in DATABASES:
+    for name in LOG_DATABASES:
         copy_database(source / name, target / name)
     with closing(sqlite3.connect(target / "catalog.sqlite")) as catalog:
         topics = dict(catalog.execute("SELECT name, partitions FROM topics"))

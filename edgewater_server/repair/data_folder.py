@@ -13,14 +13,14 @@ from edgewater.system.files.durable_copies import compute_checksum
 from edgewater_server.controller import store as controller_store
 from edgewater_server.log_server.catalog import TopicCatalog, is_catalog_lost
 from edgewater_server.log_server.store import lock_directory
+from edgewater_server.stack_files.damage.file_checks import MISSING, DamagedFile, FileChecks
+from edgewater_server.stack_files.damage.file_kinds import AGENT_SPOOLS, Response, is_sound_database
+from edgewater_server.stack_files.damage.set_aside import SetAsideFolder
 from edgewater_server.stack_files.manifest import read_manifest
 from lake.commits import open_commits
 
-from .file_checks import MISSING, DamagedFile, FileChecks
-from .file_kinds import AGENT_SPOOLS, Response, is_sound_database
 from .log_catalog import CATALOG, read_copied_topics, rebuild_catalog
 from .message_log import LakePositions, LogRepair
-from .set_aside import SetAsideFolder
 
 
 class FolderRepair:

@@ -20,6 +20,7 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, 
 from edgewater.protocol.wire import Kind, parse_message_header
 from edgewater_server.log_server.catalog import TopicRow
 from edgewater_server.log_server.damage import describe_damage
+from edgewater_server.stack_files.damage.set_aside import SetAsideFolder
 from lake.commits import ConsumerPosition
 from stream_jobs.checkpoints.parts import split_checkpoint
 from stream_jobs.checkpoints.records import Checkpoint, encode_checkpoint
@@ -27,7 +28,6 @@ from stream_jobs.checkpoints.restore import read_checkpoints
 from stream_jobs.kafka_client import LogRecord
 
 from .gap_records import PADDING, plan_replacements
-from .set_aside import SetAsideFolder
 from .stopped_partition import StoppedPartition
 
 LakePositions = Mapping[int, Sequence[ConsumerPosition]]

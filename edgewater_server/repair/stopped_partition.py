@@ -16,9 +16,8 @@ from edgewater_server.log_server.batches import BatchHeader, parse_header
 from edgewater_server.log_server.damage import IntactBatch, read_segment_file, split_segment
 from edgewater_server.log_server.recovery import recover_partition
 from edgewater_server.log_server.segment import LogSegment, list_damaged_offsets, parse_segment_name
+from edgewater_server.stack_files.damage.set_aside import SetAsideFolder
 from stream_jobs.kafka_client import LogRecord
-
-from .set_aside import SetAsideFolder
 
 _NO_END = 1 << 62
 

@@ -72,7 +72,7 @@ def load_sections(file: Path | None) -> dict[str, Any]:
 
 def check_external_log(configuration: StackConfig) -> None:
     """Raise StopError with the first problem, which the services would otherwise each meet at every restart."""
-    from edgewater_server.doctor.kafka_connection import check_log
+    from edgewater_server.stack.kafka_connection import check_log
 
     for finding in check_log(configuration):
         if finding.status == "FAIL":
@@ -81,7 +81,7 @@ def check_external_log(configuration: StackConfig) -> None:
 
 def check_bucket(url: str) -> bool:
     """Return whether `url` has a lake. Raise StopError if its store is unusable, since services would only restart."""
-    command = [sys.executable, "-P", "-m", "edgewater_server.doctor.lake_connection", url]
+    command = [sys.executable, "-P", "-m", "edgewater_server.stack.lake_connection", url]
     checked = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
     if checked.returncode:
         raise StopError(f"the check of the lake {url} ended with status {checked.returncode}; see its error above")

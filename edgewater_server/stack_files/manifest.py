@@ -20,7 +20,6 @@ from edgewater.errors import StopError, quote_value
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.durable_copies import Checksum, check_database, compute_checksum
-from edgewater_server.log_server.backup import DATABASES
 from lake.backup import find_damage
 from lake.commits import open_commits
 from lake.repair.newest_backup import MANIFEST
@@ -41,6 +40,8 @@ __all__ = [
 
 FORMAT = "edgewater-backup"
 VERSION = 2
+LOG_DATABASES = ("offsets.sqlite", "catalog.sqlite")
+"""The databases of the embedded log, which every backup of it has."""
 _PROBLEMS_SHOWN = 10
 
 _Mode = Annotated[int, msgspec.Meta(ge=0, le=0o777)]
@@ -222,7 +223,7 @@ def _find_unreadable(backup: Path, manifest: Manifest) -> Iterator[str]:
         yield "lake/lake.json is missing or damaged"
     yield from find_damage(backup / "lake")
     if "log" in manifest.folders:
-        yield from (f"log/{name} is missing" for name in DATABASES if f"log/{name}" not in manifest.files)
+        yield from (f"log/{name} is missing" for name in LOG_DATABASES if f"log/{name}" not in manifest.files)
     for path in manifest.files:
         if path.endswith(".sqlite"):
             try:

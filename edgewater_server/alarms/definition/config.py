@@ -24,8 +24,8 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.zone_rules import load_zone
 from edgewater.text.name_patterns import is_pattern, make_matcher
-from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.gateway.call_rules import parse_call_rules
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 from lake.devices.selector import Selector, read_selector
 from lake.snapshots.saved_queries import parse_query
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from edgewater.errors import SettingsError, quote_value, redact_url
 from edgewater.system.network.listen_addresses import format_host_port
 from edgewater.system.network.trusted_proxies import Address, Network, parse_peer_address, parse_trusted_proxies
-from edgewater_server.console_settings import ConsoleSettings
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 Scope = Mapping[str, Any]
 

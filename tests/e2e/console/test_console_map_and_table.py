@@ -13,8 +13,8 @@ from edgewater_server import password_files
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.map_tiles import parse_map_tiles
-from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from tests.e2e.console.plant import register, write_points

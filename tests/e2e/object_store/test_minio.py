@@ -13,7 +13,7 @@ from deltalake import DeltaTable
 
 import edgewater
 from edgewater.system.clock import ManualClock
-from edgewater_server.doctor.lake_connection import check_lake
+from edgewater_server.stack.lake_connection import check_lake
 from edgewater_server.status.reader import LakeStatsReader
 from lake.commits import Commits, open_commits
 from lake.compaction.compaction_plan import FILES_MIN

@@ -13,7 +13,7 @@ from edgewater_server.ca.creation import staging_new_ca
 from edgewater_server.ca.database import DATABASE, CaDatabase
 from edgewater_server.ca.stack_ca import open_stack_ca
 from edgewater_server.console.access.remote_access import RemoteAccess
-from edgewater_server.repair.file_checks import check_before_start
+from edgewater_server.stack_files.damage.file_checks import check_before_start
 from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk
 

@@ -8,7 +8,7 @@ from edgewater_server.check.settings import check_settings
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_settings import ConsoleSettings
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from edgewater_server.log_server.batches import validate_batch
-from edgewater_server.repair.set_aside import SetAsideFolder
 from edgewater_server.repair.stopped_partition import StoppedPartition
+from edgewater_server.stack_files.damage.set_aside import SetAsideFolder
 from tests.support.faults.bad_disk import flip
 from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
 

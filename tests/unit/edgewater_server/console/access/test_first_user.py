@@ -8,8 +8,8 @@ from edgewater.errors import SettingsError
 from edgewater.system.processes.container import CONTAINER_VARIABLE
 from edgewater_server import console_users as users
 from edgewater_server.console.access.first_user import create_first_user
-from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import read_users, remove_user, verify_password
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 
 @pytest.fixture(autouse=True)

@@ -14,10 +14,10 @@ from edgewater_server.console.access.proxy import ProxyConfig, looks_forwarded, 
 from edgewater_server.console.access.security_middleware import LOOPBACK_NAMES
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_settings import ConsoleSettings
 from edgewater_server.console_users import ConsoleUsers, set_password
 from edgewater_server.stack.console_service import format_console_line
 from edgewater_server.stack.settings_check import load_sections
+from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 WORDS = "plum kettle north"
 URL = "https://iot.example/edge/"

@@ -10,7 +10,7 @@ import pytest
 from kafka.admin import KafkaAdminClient
 
 from edgewater.cli.main import main
-from edgewater_server.doctor.kafka_connection import check_kafka
+from edgewater_server.stack.kafka_connection import check_kafka
 from tests.support.ports import free_port
 from tests.support.services.log_thread import log_thread
 

@@ -1,6 +1,6 @@
 """Check that the bucket in the worker's settings can hold a lake. One test object is written and deleted again.
 
-`up` runs `python -m edgewater_server.doctor.lake_connection URL`, so that it need not import the store's libraries.
+`up` runs `python -m edgewater_server.stack.lake_connection URL`, so that it need not import the store's libraries.
 """
 
 import json

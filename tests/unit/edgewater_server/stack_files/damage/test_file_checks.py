@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.repair.file_checks import FileChecks, check_before_start, record_after_stop
+from edgewater_server.stack_files.damage.file_checks import FileChecks, check_before_start, record_after_stop
 from tests.support.faults.bad_disk import flip
 
 
