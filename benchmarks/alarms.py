@@ -55,7 +55,7 @@ from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
-from stream_jobs.kafka_client import ensure_topics
+from stream_jobs.kafka.client import ensure_topics
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.services.alarm_services import alarm_services
 from tests.support.services.log_server import LogServer

@@ -39,8 +39,8 @@ from benchmarks.support.measure import Meter, descendants, group_usage, row, usa
 from benchmarks.support.simulated_devices import device_name
 from edgewater.protocol.deployments import RUNNING, desired_topic
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.x509 import derive_public_key, generate_key
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.x509 import derive_public_key, generate_key
 from tests.support.data.wheels import build_wheel
 from tests.support.services.fleet import Fleet, fleet_on_mosquitto
 from tests.support.wait import until

@@ -40,15 +40,15 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.evaluation.timeline import Timeline
 from edgewater_server.alarms.silence.no_data_rules import NoDataEvaluator
-from edgewater_server.ca.authority import ANY_DEVICE, CertificateAuthority
-from edgewater_server.ca.x509 import generate_key
 from edgewater_server.console.device_data.device_list import DeviceListCache
+from edgewater_server.fleet.ca.authority import ANY_DEVICE, CertificateAuthority
+from edgewater_server.fleet.ca.x509 import generate_key
 from edgewater_server.status.device_stats import collect_all_devices, collect_device_stats, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.tables.aggregate import partials_from
-from stream_jobs.bridge.acknowledgements import AcknowledgementQueue
+from stream_jobs.ingest.bridge.acknowledgements import AcknowledgementQueue
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status.presence_files import ALL_DEVICES, PresenceFiles
 from tests.support.fakes.identities import request_for

@@ -36,7 +36,7 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import encode_batch, encode_columns
-from stream_jobs.kafka_client import LogClient, LogProducer
+from stream_jobs.kafka.client import LogClient, LogProducer
 from tests.support.processes import Product
 
 FUNCTION = Path(__file__).parent / "support" / "bulk_function.py"
@@ -182,7 +182,7 @@ def limits_of(kind: str, seconds: float, batches: int) -> dict[str, Any]:
 def bare_run(rate: int, seconds: float) -> dict[str, Any]:
     """The alternative: the same readings by paho over the same broker straight into Parquet, with no promise."""
     from edgewater.system.processes.own_command import edgewater_command
-    from edgewater_server.supervisor import Service, Supervisor
+    from edgewater_server.serving.supervisor import Service, Supervisor
 
     with (
         tempfile.TemporaryDirectory(prefix="edgewater-bare-") as folder,

@@ -27,7 +27,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import Meter, group_usage, median, percentile, row
-from edgewater_server.kafka.jars import missing_prerequisites
+from edgewater_server.brokers.kafka.jars import missing_prerequisites
 from tests.support.services.servers import EmbeddedLog, Kafka
 
 SMALL, LARGE = 100, 64 * 1024

@@ -39,7 +39,7 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto

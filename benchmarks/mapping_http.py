@@ -41,7 +41,7 @@ from benchmarks.mqtt_broker import Client, packet, text
 from benchmarks.support.measure import Meter, median, row
 from benchmarks.support.telegraf_listener import TelegrafListener
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto

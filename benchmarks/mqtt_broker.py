@@ -38,8 +38,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import row, usage
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, JournalAccess
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER, JournalAccess
 from tests.support.data.certificates import Authority
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.released import released_environment, released_program

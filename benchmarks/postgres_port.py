@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import lake
 from benchmarks.support.fleet import INTERVAL_S, START_S, Fleet, make_fleet
 from benchmarks.support.measure import group_usage, median, row
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.support.ports import free_port
 from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort

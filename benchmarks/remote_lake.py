@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import lake
 from benchmarks.support.measure import median, row
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 
 USER = "anna"
 WORDS = secrets.token_hex()

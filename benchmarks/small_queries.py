@@ -27,7 +27,7 @@ from benchmarks.remote_lake import fill_lake
 from benchmarks.support.measure import median, row
 from edgewater.system.processes.allocators import get_allocator_variables
 from edgewater.system.processes.own_command import edgewater_command
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.support.services.postgres_port import PostgresPort
 from tests.support.services.released_wheels import unpacked_release
 

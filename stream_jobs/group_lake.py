@@ -25,11 +25,11 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from lake.stores.object_store_url import is_url
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 
 if TYPE_CHECKING:
     from lake.commits import Commits
-    from stream_jobs.kafka_client.health import ConsumerGroupState
+    from stream_jobs.kafka.client.health import ConsumerGroupState
 
 _log = logging.getLogger("edgewater.worker")
 
@@ -166,7 +166,7 @@ def check_group_lake(
 
 
 def _describe_occupied_groups(connection: KafkaConnection, groups: Sequence[str]) -> list[ConsumerGroupState]:
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
     try:
         with contextlib.closing(LogClient(connection, timeout_s=_TIMEOUT_S)) as client:

@@ -9,8 +9,8 @@ import logging
 import tempfile
 from pathlib import Path
 
-from edgewater_server.kafka.jars import missing_prerequisites
-from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
+from edgewater_server.brokers.kafka.jars import missing_prerequisites
+from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(message)s")

@@ -15,7 +15,7 @@ from typing import Any
 
 import lake
 from edgewater.errors import EdgewaterError
-from edgewater_server.kafka.jars import missing_prerequisites
+from edgewater_server.brokers.kafka.jars import missing_prerequisites
 from tests.support.processes import Product, edgewater
 from tests.support.required import mosquitto_binary
 from tests.support.services.mosquitto import Mosquitto

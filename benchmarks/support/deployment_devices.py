@@ -22,7 +22,7 @@ from edge_agent.deployments.service import PROGRESS_INTERVAL_S, REPORT_GAP_S
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.releases import Blob, decode_manifest, release_version, select_wheels
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY
-from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer, Publish
 
 _HANDSHAKES = 20
 _PLATFORM = detect_platform()

@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 
 START_S = 1_790_000_000
 PLANT_KEYS = 'topic = "plant/+/state"\ndevice = "{1}"\ntime = "at"'

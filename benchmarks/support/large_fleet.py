@@ -27,15 +27,15 @@ from edge_agent.deployments.service import PROGRESS_INTERVAL_S, REPORT_GAP_S
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.releases import Blob, decode_manifest, describe_blob, release_version
 from edgewater_server.cli.rollout_progress import compute_poll_delay_s
-from edgewater_server.controller import changes, views
-from edgewater_server.controller.api_types import DeployRequest
-from edgewater_server.controller.fleet import Fleet
-from edgewater_server.controller.health import DeploymentHealth
-from edgewater_server.controller.reconciler import Reconciler
-from edgewater_server.controller.registry import Registry
-from edgewater_server.controller.settings import ControllerSettings
-from edgewater_server.controller.signing import Signer
-from edgewater_server.controller.store import Store
+from edgewater_server.fleet.controller import changes, views
+from edgewater_server.fleet.controller.api_types import DeployRequest
+from edgewater_server.fleet.controller.fleet import Fleet
+from edgewater_server.fleet.controller.health import DeploymentHealth
+from edgewater_server.fleet.controller.reconciler import Reconciler
+from edgewater_server.fleet.controller.registry import Registry
+from edgewater_server.fleet.controller.settings import ControllerSettings
+from edgewater_server.fleet.controller.signing import Signer
+from edgewater_server.fleet.controller.store import Store
 from tests.support.data.certificates import Authority
 from tests.support.fakes.controlled_fleet import NAME, build_release, upload
 

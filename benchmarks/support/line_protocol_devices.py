@@ -11,7 +11,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.support.simulated_devices import NAMES, Connection, Device, main, text, value_of
 from edgewater.errors import DecodeError
-from stream_jobs.mqtt_client.packets import Publish
+from stream_jobs.ingest.mqtt_client.packets import Publish
 
 _CONNACK_ACCEPTED = b"\x20\x02\x00\x00"
 _PUBACK = 0x40

@@ -31,7 +31,7 @@ from edgewater.protocol.columns import dictionary_column, float_column, timestam
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import encode_batch, encode_columns
-from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer, Publish
 
 ROWS = 10
 STALL_S = 5.0

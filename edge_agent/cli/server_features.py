@@ -28,14 +28,14 @@ _LAKE_LIBRARIES = ("pyarrow", "duckdb", "deltalake")
 
 def open_mapped_file(path: Path, config: Path, mapping: str, topic: str) -> FileSource:
     import_own_package("stream_jobs")
-    from stream_jobs.mappings.history import mapped_file
+    from stream_jobs.ingest.mappings.history import mapped_file
 
     return mapped_file.open_mapped_file(path, config, mapping, topic)
 
 
 def open_line_protocol(path: Path, device_tag: str, texts: tuple[str, ...]) -> FileSource:
     import_own_package("stream_jobs")
-    from stream_jobs.mappings.history import mapped_file
+    from stream_jobs.ingest.mappings.history import mapped_file
 
     return mapped_file.open_line_protocol(path, device_tag, texts)
 

@@ -7,7 +7,7 @@
     POST /readmit       ReadmitRequest. A signature identifies the caller, because TLS refuses its expired certificate.
 
 These POST requests return a CertificateGrant or a CertificateRefusal. The install line also uses GET /install.py and
-POST /bundle (`edgewater_server/ca/bootstrap.py`).
+POST /bundle (`edgewater_server/fleet/ca/bootstrap.py`).
 
 A token is `edgewater-1-` followed by the base64url of a checksum (4 bytes), the SHA-256 fingerprint of the CA's
 certificate, the secret and the CA's URL. A device therefore needs no prior trust, and sends the secret only to the CA

@@ -109,7 +109,7 @@ def _warn(text: str) -> None:
 
 
 def _back_up(arguments: argparse.Namespace) -> int:
-    from edgewater_server.backup.create import back_up, delete_older_backups
+    from edgewater_server.operations.backup.create import back_up, delete_older_backups
     from edgewater_server.stack_files.data_directory import check_not_restoring
     from edgewater_server.status.reader import get_lake_location
     from stream_jobs.cluster.hosts import read_cluster, require_first_host
@@ -162,7 +162,7 @@ def _verify(arguments: argparse.Namespace) -> int:
 
 
 def _reject_folder_of_backups(path: Path) -> None:
-    from edgewater_server.backup.folder import backups_in, is_backup
+    from edgewater_server.operations.backup.folder import backups_in, is_backup
 
     if path.is_dir() and not is_backup(path) and (backups := backups_in(path)):
         raise StopError(f"{path} is a folder of backups, so name one of them; the newest in it is {backups[-1]}")
@@ -183,7 +183,7 @@ def _find_other_local_lake(directory: Path) -> str | None:
 
 
 def _restore(arguments: argparse.Namespace) -> int:
-    from edgewater_server.backup.restore import CONTROLLER_FOLDER, restore
+    from edgewater_server.operations.backup.restore import CONTROLLER_FOLDER, restore
     from lake.stores.object_store_url import is_url
     from lake.stores.paths import table_folder
     from lake.tables.own_tables import CONTROLS

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from edgewater.errors import SettingsError, StopError
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.toml_file import TomlFile
-from edgewater_server.kafka.nodes import KafkaSettings
-from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.kafka.nodes import KafkaSettings
+from edgewater_server.brokers.mqtt_broker.mosquitto_config import MosquittoSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.sensor_passwords import PasswordHashes
+    from edgewater_server.fleet.ca.sensor_passwords import PasswordHashes
 
 _CONFIG_HELP = "settings file, section [{}]"
 
@@ -142,10 +142,10 @@ def _add_config_and_run_dir(parser: argparse.ArgumentParser, section: str) -> No
 
 
 def _run_mqtt(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
-    from edgewater_server.mqtt_broker.service import run
+    from edgewater_server.brokers.mqtt_broker.mapping_sessions import SessionSource
+    from edgewater_server.brokers.mqtt_broker.service import run
     from edgewater_server.stack.mapped_topics import MappedTopics
-    from stream_jobs.mappings.stack_journal import JournalAccess
+    from stream_jobs.ingest.mappings.stack_journal import JournalAccess
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     settings = load_settings(MqttSettings, "mqtt", file=arguments.config, flags=flags_from(arguments, MqttSettings))
@@ -162,13 +162,13 @@ def _list_mapping_topics(file: Path | None) -> list[str]:
     """Return the MQTT topic filters that the file's mappings subscribe to."""
     if file is None or "mappings" not in TomlFile.read(file).tables:
         return []
-    from stream_jobs.mappings.definition.config import load_mappings
+    from stream_jobs.ingest.mappings.definition.config import load_mappings
 
     return [topic for mapping in load_mappings(file) if mapping.uses_mqtt for topic in mapping.topics]
 
 
 def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.mosquitto_config import (
+    from edgewater_server.brokers.mqtt_broker.mosquitto_config import (
         create_empty_password_file,
         list_mosquitto_notes,
         render_mosquitto_config,
@@ -185,11 +185,16 @@ def _print_mosquitto_configuration(arguments: argparse.Namespace) -> int:
 
 
 def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
-    from edgewater_server.mqtt_broker.acl import AccessControlList, build_command_rules, build_rules, parse_grants
-    from edgewater_server.mqtt_broker.acl_markers import add_markers
-    from edgewater_server.mqtt_broker.command_topics import read_command_topics
-    from edgewater_server.mqtt_broker.rebirth_grants import build_rebirth_rules
-    from edgewater_server.mqtt_broker.sensor_acl import describe_open_commands, sensor_rules
+    from edgewater_server.brokers.mqtt_broker.acl import (
+        AccessControlList,
+        build_command_rules,
+        build_rules,
+        parse_grants,
+    )
+    from edgewater_server.brokers.mqtt_broker.acl_markers import add_markers
+    from edgewater_server.brokers.mqtt_broker.command_topics import read_command_topics
+    from edgewater_server.brokers.mqtt_broker.rebirth_grants import build_rebirth_rules
+    from edgewater_server.brokers.mqtt_broker.sensor_acl import describe_open_commands, sensor_rules
 
     flags = {"grants": arguments.grants, "passwords": arguments.passwords}
     settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
@@ -208,7 +213,7 @@ def _print_mosquitto_acl(arguments: argparse.Namespace) -> int:
 
 def _load_password_users(file: str) -> dict[str, PasswordHashes]:
     """Return the users that have a password. Raise StopError if the file does not exist."""
-    from edgewater_server.ca.sensor_passwords import read_sensors
+    from edgewater_server.fleet.ca.sensor_passwords import read_sensors
 
     if not Path(file).is_file():
         raise StopError(f"{file} does not exist; {_advise_password_file()}")
@@ -217,8 +222,8 @@ def _load_password_users(file: str) -> dict[str, PasswordHashes]:
 
 def _advise_password_file() -> str:
     """Return the next step for a user who has not named the CA's file of passwords."""
-    from edgewater_server.ca.sensor_passwords import PASSWORDS
     from edgewater_server.cli.ca import DIRECTORY_DEFAULT, STACK_CA_DIRECTORY
+    from edgewater_server.fleet.ca.sensor_passwords import PASSWORDS
 
     for folder in (DIRECTORY_DEFAULT, STACK_CA_DIRECTORY):
         if os.path.isfile(folder / PASSWORDS):
@@ -227,7 +232,7 @@ def _advise_password_file() -> str:
 
 
 def _print_mosquitto_passwords(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.sensor_passwords import render_mosquitto_passwords
+    from edgewater_server.fleet.ca.sensor_passwords import render_mosquitto_passwords
 
     flags = {"passwords": arguments.passwords}
     settings = load_settings(MosquittoSettings, "mosquitto", file=arguments.config, flags=flags)
@@ -238,7 +243,7 @@ def _print_mosquitto_passwords(arguments: argparse.Namespace) -> int:
 
 
 def _run_kafka(arguments: argparse.Namespace) -> int:
-    from edgewater_server.kafka.nodes import run
+    from edgewater_server.brokers.kafka.nodes import run
 
     settings = load_settings(KafkaSettings, "kafka", file=arguments.config, flags=flags_from(arguments, KafkaSettings))
     return run(arguments.dir, arguments.run_dir, settings)
@@ -282,7 +287,7 @@ def _kafka_status(arguments: argparse.Namespace) -> int:
 
 
 def _fetch_kafka(_: argparse.Namespace) -> int:
-    from edgewater_server.kafka.jars import fetch_jars
+    from edgewater_server.brokers.kafka.jars import fetch_jars
 
     sys.stdout.write(f"{fetch_jars()}\n")
     return 0

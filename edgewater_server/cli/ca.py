@@ -21,14 +21,14 @@ from edgewater.tls.certificate_names import is_host, is_user
 from edgewater.tls.enrollment_messages import EnrollmentToken, parse_ca_url
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import CONTROLLER_PORT, LoginToken
-from edgewater_server.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
-from edgewater_server.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
+from edgewater_server.fleet.ca.install_line import ACCEPT_OPTIONS, format_install_line, introduce_install_line
+from edgewater_server.fleet.ca.settings import TOKEN_LIFE_MAX_S, CaSettings
 from stream_jobs.cluster.hosts import require_first_host
 
 from .ca_hosts import enroll_host, report_outdated_hosts, retire_host
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
 
 DIRECTORY_DEFAULT = Path("edgewater-ca")
 STACK_CA_DIRECTORY = Path("edgewater-data") / "ca"
@@ -197,7 +197,7 @@ def _find_stack_ca(directory: Path) -> Path:
 
 
 def _open_authority(directory: Path) -> CertificateAuthority:
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
 
     _refuse_on_further_host(directory)
     return CertificateAuthority(directory)
@@ -209,7 +209,7 @@ def _refuse_on_further_host(directory: Path) -> None:
 
 
 def _init(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
 
     _refuse_on_further_host(arguments.dir)
     CertificateAuthority.create(arguments.dir, round(arguments.certificate_life), _now_s()).close()
@@ -218,7 +218,7 @@ def _init(arguments: argparse.Namespace) -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.service import run
+    from edgewater_server.fleet.ca.service import run
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     _refuse_on_further_host(arguments.dir)
@@ -228,7 +228,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
 
 def _issue(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.local_certificates import CertificateFolders, check_reload
+    from edgewater_server.fleet.ca.local_certificates import CertificateFolders, check_reload
 
     reload = check_reload(arguments.reload)
     CertificateFolders(_open_authority(arguments.dir)).issue(
@@ -239,7 +239,7 @@ def _issue(arguments: argparse.Namespace) -> int:
 
 
 def _enroll(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.given_hosts import record_given_host
+    from edgewater_server.fleet.ca.given_hosts import record_given_host
 
     default_life = TOKEN_LIFETIME if arguments.name else JOIN_COMMAND_LIFETIME
     life_s = round(arguments.life or parse_duration_seconds(default_life))
@@ -262,7 +262,7 @@ def _enroll(arguments: argparse.Namespace) -> int:
 
 
 def _print_token(authority: CertificateAuthority, arguments: argparse.Namespace, life_s: int) -> int:
-    from edgewater_server.ca.subject_names import is_device
+    from edgewater_server.fleet.ca.subject_names import is_device
 
     url = arguments.url or authority.store.setting("url")
     if not url:
@@ -301,7 +301,7 @@ def _print_token(authority: CertificateAuthority, arguments: argparse.Namespace,
 def _print_device_install_line(
     authority: CertificateAuthority, arguments: argparse.Namespace, token: EnrollmentToken
 ) -> None:
-    from edgewater_server.ca.public_address import describe_private_address, find_broker
+    from edgewater_server.fleet.ca.public_address import describe_private_address, find_broker
 
     try:
         join_token = JoinToken(find_broker(authority.store, token.url, arguments.mqtt_port), token)
@@ -336,9 +336,9 @@ def _controller_address(address: str | None, ca_host: str) -> str:
 
 
 def _create_password(authority: CertificateAuthority, arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.public_address import find_broker
-    from edgewater_server.ca.sensor_enrollment import enroll_sensor
-    from edgewater_server.mqtt_broker.sensor_acl import check_sensor_name
+    from edgewater_server.brokers.mqtt_broker.sensor_acl import check_sensor_name
+    from edgewater_server.fleet.ca.public_address import find_broker
+    from edgewater_server.fleet.ca.sensor_enrollment import enroll_sensor
 
     name = arguments.name
     if not name:
@@ -362,7 +362,7 @@ def _create_password(authority: CertificateAuthority, arguments: argparse.Namesp
 
 
 def _print_join_command(authority: CertificateAuthority, arguments: argparse.Namespace, life_s: int) -> int:
-    from edgewater_server.ca.join_token import create_join_commands
+    from edgewater_server.fleet.ca.join_token import create_join_commands
 
     now_s = _now_s()
     commands = create_join_commands(authority, life_s, now_s, arguments.url, arguments.mqtt_port)
@@ -376,7 +376,7 @@ def _print_join_command(authority: CertificateAuthority, arguments: argparse.Nam
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.reports import describe_ca, format_ca_description
+    from edgewater_server.fleet.ca.reports import describe_ca, format_ca_description
 
     document = describe_ca(_open_authority(arguments.dir), _now_s())
     sys.stdout.write(
@@ -386,7 +386,7 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.sensor_passwords import PASSWORDS, remove_sensor
+    from edgewater_server.fleet.ca.sensor_passwords import PASSWORDS, remove_sensor
 
     authority = _open_authority(arguments.dir)
     if remove_sensor(arguments.dir / PASSWORDS, arguments.name):
@@ -409,7 +409,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
 
 
 def _rotate(arguments: argparse.Namespace) -> int:
-    from edgewater_server.ca.reports import ROTATION_MESSAGES
+    from edgewater_server.fleet.ca.reports import ROTATION_MESSAGES
 
     authority = _open_authority(arguments.dir)
     print(ROTATION_MESSAGES[authority.rotate(_now_s(), force=arguments.force)])
@@ -418,8 +418,8 @@ def _rotate(arguments: argparse.Namespace) -> int:
 
 def _refresh_local_identities(authority: object) -> int:
     """Update the identity folders on this machine. Return the exit code 1 if one of them could not be updated."""
-    from edgewater_server.ca.authority import CertificateAuthority
-    from edgewater_server.ca.local_certificates import CertificateFolders
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.local_certificates import CertificateFolders
 
     assert isinstance(authority, CertificateAuthority)
     problems = CertificateFolders(authority).refresh(_now_s())

@@ -16,7 +16,7 @@ from edgewater.tls.certificate_names import HOST_PREFIX
 from stream_jobs.cluster.hosts import FIRST_HOST
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
 
 _LINE_LIFE_MAX_S = 3600
 _FETCH_TIMEOUT_S = 15.0
@@ -27,10 +27,10 @@ _POLL_INTERVAL_S = 0.2
 def enroll_host(arguments: argparse.Namespace, ca_directory: Path, life_s: int) -> int:
     """Print the commands with which a further host joins."""
     from edgewater.tls.enrollment_messages import parse_ca_url
-    from edgewater_server.ca.authority import CertificateAuthority
-    from edgewater_server.ca.given_hosts import record_given_host
-    from edgewater_server.ca.host_service import check_vacancy
-    from edgewater_server.ca.subject_names import check_host_name
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.given_hosts import record_given_host
+    from edgewater_server.fleet.ca.host_service import check_vacancy
+    from edgewater_server.fleet.ca.subject_names import check_host_name
 
     name = check_host_name(arguments.name)
     _check_options(arguments, life_s)
@@ -121,7 +121,7 @@ def retire_host(authority: CertificateAuthority, name: str) -> None:
 
 def report_outdated_hosts(authority: CertificateAuthority) -> None:
     """Publish the list of hosts, wait for them to fetch the CA's changes, and name those that have not."""
-    from edgewater_server.ca.host_list import list_hosts, publish_hosts
+    from edgewater_server.fleet.ca.host_list import list_hosts, publish_hosts
 
     hosts = publish_hosts(authority, int(time.time()))
     sys.stdout.flush()

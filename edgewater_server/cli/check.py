@@ -1,4 +1,4 @@
-"""The arguments and the report of `edgewater check`. The checks are in `edgewater_server/check/`."""
+"""The arguments and the report of `edgewater check`. The checks are in `edgewater_server/operations/check/`."""
 
 import argparse
 import os
@@ -12,7 +12,7 @@ from edgewater.text.plurals import count_of
 from .up import add_up_command
 
 if TYPE_CHECKING:
-    from edgewater_server.check.findings import Findings
+    from edgewater_server.operations.check.findings import Findings
 
 _EXAMPLES = """\
 examples:
@@ -39,7 +39,7 @@ def add_check_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.check.project import check_project
+    from edgewater_server.operations.check.project import check_project
     from edgewater_server.stack.up_options import UpOptions
 
     # Whether addresses and ports are available is not checked, because another machine may run the project.

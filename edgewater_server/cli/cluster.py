@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from edgewater_server.status.kafka_report_types import ClusterReport
-from stream_jobs.kafka_connection import KafkaConnection
-from stream_jobs.log_address import add_log_options, resolve_log_connection
+from stream_jobs.kafka.connection import KafkaConnection
+from stream_jobs.kafka.log_address import add_log_options, resolve_log_connection
 
 if TYPE_CHECKING:
     from edgewater.protocol.shard_tables import ShardTable
-    from stream_jobs.kafka_client.health import PartitionState
+    from stream_jobs.kafka.client.health import PartitionState
 
 _TOPICS = (LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES, LOG_SHARDS)
 _TIMEOUT_S = 10.0
@@ -67,8 +67,8 @@ def add_cluster_commands(parser: argparse.ArgumentParser) -> None:
 
 def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
     """Return the report on Kafka (see `status/kafka_report.py`). Raise StopError if no node responds in time."""
-    from stream_jobs.kafka_client.kafka_python import RequestFailedError
-    from stream_jobs.kafka_client.reachability import UnreachableError
+    from stream_jobs.kafka.client.kafka_python import RequestFailedError
+    from stream_jobs.kafka.client.reachability import UnreachableError
 
     deadline_s = time.monotonic() + _TIMEOUT_S
     while True:
@@ -89,8 +89,8 @@ def fetch_cluster_status(connection: KafkaConnection) -> ClusterReport:
 
 def _fetch_status_once(connection: KafkaConnection) -> ClusterReport:
     from edgewater_server.status.kafka_report import WORKER_GROUP_PREFIX, build_cluster_report
-    from stream_jobs.kafka_client import BRIDGE_GROUP
-    from stream_jobs.kafka_client.health import ClusterClient
+    from stream_jobs.kafka.client import BRIDGE_GROUP
+    from stream_jobs.kafka.client.health import ClusterClient
 
     with contextlib.closing(ClusterClient(connection, timeout_s=_TIMEOUT_S)) as client:
         partitions = client.describe_partitions(_TOPICS)
@@ -116,7 +116,7 @@ def _is_readable_shard_topic(state: PartitionState) -> bool:
 
 def _read_shard_table(connection: KafkaConnection) -> ShardTable | None:
     """Return the current shard table, or None if none has been written."""
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
     log = LogClient(connection, client_id="edgewater-status", timeout_s=_TIMEOUT_S)
     with contextlib.closing(log):
@@ -135,8 +135,8 @@ def print_cluster_report(document: ClusterReport, *, verbose: bool = False) -> N
 
 def _print_topics(arguments: argparse.Namespace) -> int:
     from edgewater.settings.loading import load_settings
-    from stream_jobs.bridge.settings import BridgeSettings
-    from stream_jobs.kafka_client.requirements import format_requirements
+    from stream_jobs.ingest.bridge.settings import BridgeSettings
+    from stream_jobs.kafka.client.requirements import format_requirements
 
     settings = load_settings(BridgeSettings, "bridge", file=arguments.config)
     print("\n".join(format_requirements(settings.partitions, settings.kafka_client.message_bytes_max)))

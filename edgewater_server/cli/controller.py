@@ -9,7 +9,7 @@ from edgewater.errors import StopError
 from edgewater.install_advice import advise_install
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.settings.project import DATA_DIRECTORY
-from edgewater_server.controller.settings import ControllerSettings
+from edgewater_server.fleet.controller.settings import ControllerSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 
 _EXAMPLES = """\
@@ -39,7 +39,7 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = load_settings(ControllerSettings, "controller", file=arguments.config, flags=flags)
     if missing := [name for name in ("uvicorn", "cryptography", "duckdb") if importlib.util.find_spec(name) is None]:
         raise StopError(f"the controller needs {', '.join(missing)}, not installed: {advise_install('all')}")
-    from edgewater_server.controller.service import run_controller
+    from edgewater_server.fleet.controller.service import run_controller
     from lake.stores.location import locate_lake
 
     if flags["lake"] is None and settings.lake == ControllerSettings.lake:

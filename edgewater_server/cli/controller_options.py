@@ -14,7 +14,7 @@ from edgewater.text.tables import align_columns
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 if TYPE_CHECKING:
-    from edgewater_server.controller.client import ControllerClient
+    from edgewater_server.fleet.controller.client import ControllerClient
 
 
 def add_subcommand(
@@ -79,7 +79,7 @@ def connect(arguments: argparse.Namespace) -> ControllerClient:
     """Return a client for the controller of the stack in `--dir`, or of the login, which is renewed if that is due."""
     from edgewater.cli.login_folder import get_login_folder
     from edgewater.system.processes.own_command import edgewater_command
-    from edgewater_server.controller.client import find_controller
+    from edgewater_server.fleet.controller.client import find_controller
     from stream_jobs.cluster.hosts import require_first_host
 
     directory = arguments.dir or DIRECTORY_DEFAULT

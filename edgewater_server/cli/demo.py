@@ -1,4 +1,4 @@
-"""The arguments of `edgewater demo`. The demos themselves are in `edgewater_server/demo/`."""
+"""The arguments of `edgewater demo`. The demos themselves are in `edgewater_server/operations/demo/`."""
 
 import argparse
 from pathlib import Path
@@ -40,10 +40,10 @@ def add_demo_command(parser: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     if arguments.plant:
-        from edgewater_server.demo.plant import PLANT_FOLDER, run_plant
+        from edgewater_server.operations.demo.plant import PLANT_FOLDER, run_plant
 
         return run_plant(arguments.dir or PLANT_FOLDER)
-    from edgewater_server.demo.run import Demo
+    from edgewater_server.operations.demo.run import Demo
 
     interrupt_on_stop_signals()
     return Demo(arguments.dir, None if arguments.keep_running else arguments.seconds).run()

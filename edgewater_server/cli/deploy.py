@@ -22,10 +22,10 @@ from .controller_options import (
 
 if TYPE_CHECKING:
     from edgewater.protocol.releases import Manifest, Platform
-    from edgewater_server.controller.api_types import TargetDevice
-    from edgewater_server.controller.client import ControllerClient
-    from edgewater_server.releases.build import Release
-    from edgewater_server.releases.bundles import Bundle
+    from edgewater_server.fleet.controller.api_types import TargetDevice
+    from edgewater_server.fleet.controller.client import ControllerClient
+    from edgewater_server.fleet.releases.build import Release
+    from edgewater_server.fleet.releases.bundles import Bundle
 
 _EXAMPLES = """\
 examples:
@@ -76,10 +76,10 @@ def _run(arguments: argparse.Namespace) -> int:
     import tempfile
 
     from edgewater.protocol.releases import release_version
-    from edgewater_server.controller.api_types import DeployRequest
-    from edgewater_server.releases.build import NoPlatformError, build_release, read_source
-    from edgewater_server.releases.platforms import parse_platform
-    from edgewater_server.releases.upload import upload_release
+    from edgewater_server.fleet.controller.api_types import DeployRequest
+    from edgewater_server.fleet.releases.build import NoPlatformError, build_release, read_source
+    from edgewater_server.fleet.releases.platforms import parse_platform
+    from edgewater_server.fleet.releases.upload import upload_release
 
     from .deployment_config import check_stored_values, print_warnings
     from .rollout_progress import describe_devices, explain_unreached, follow_rollout
@@ -143,9 +143,9 @@ def _read_manifests(client: ControllerClient, releases: Sequence[str]) -> dict[s
 def _deploy_bundle(arguments: argparse.Namespace) -> int:
     from edgewater.protocol.deployments import AGENT_DEPLOYMENT
     from edgewater.protocol.releases import release_version
-    from edgewater_server.controller.api_types import UPGRADE_OPT_IN, DeployRequest
-    from edgewater_server.releases.bundles import read_bundle
-    from edgewater_server.releases.upload import upload_release
+    from edgewater_server.fleet.controller.api_types import UPGRADE_OPT_IN, DeployRequest
+    from edgewater_server.fleet.releases.bundles import read_bundle
+    from edgewater_server.fleet.releases.upload import upload_release
 
     from .rollout_progress import describe_devices, follow_rollout, print_dry_run
 
@@ -207,7 +207,7 @@ def _print_release(
     release: Release, devices: Sequence[TargetDevice], manifests: dict[str, Manifest], *, dry_run: bool
 ) -> None:
     from edgewater.protocol.releases import Platform
-    from edgewater_server.releases.build import count_download_bytes, list_pins
+    from edgewater_server.fleet.releases.build import count_download_bytes, list_pins
 
     from .rollout_progress import print_dry_run
 

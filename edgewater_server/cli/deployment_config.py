@@ -27,7 +27,7 @@ from .controller_options import (
 )
 
 if TYPE_CHECKING:
-    from edgewater_server.controller.client import ControllerClient
+    from edgewater_server.fleet.controller.client import ControllerClient
 
 _SECRET_BYTES_MAX = 32 * 1024
 
@@ -205,7 +205,7 @@ def _unset(arguments: argparse.Namespace) -> int:
 
 
 def _change(client: ControllerClient, arguments: argparse.Namespace, **fields: Any) -> int:
-    from edgewater_server.controller.api_types import ConfigRequest
+    from edgewater_server.fleet.controller.api_types import ConfigRequest
 
     from .rollout_progress import report_change
 

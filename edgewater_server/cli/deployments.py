@@ -20,7 +20,7 @@ from .controller_options import (
 )
 
 if TYPE_CHECKING:
-    from edgewater_server.controller.api_types import DeploymentStatus, DeviceDeployment, RolloutStatus
+    from edgewater_server.fleet.controller.api_types import DeploymentStatus, DeviceDeployment, RolloutStatus
 
 _ALIKE_SHOWN_MAX = 10
 """If more devices than this run the same revision without a problem, they share a line."""
@@ -160,7 +160,7 @@ def _pause(arguments: argparse.Namespace) -> int:
 
 
 def _resume(arguments: argparse.Namespace) -> int:
-    from edgewater_server.controller.api_types import ChangeResult
+    from edgewater_server.fleet.controller.api_types import ChangeResult
 
     from .rollout_progress import follow_rollout
 

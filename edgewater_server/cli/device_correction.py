@@ -101,7 +101,7 @@ def _correct_readings(arguments: argparse.Namespace) -> int:
 
 def _parse_correction(arguments: argparse.Namespace) -> Correction:
     from lake.devices.corrections import Correction
-    from stream_jobs.mappings.decoding.reading_names import NAME_BYTES_MAX
+    from stream_jobs.ingest.mappings.decoding.reading_names import NAME_BYTES_MAX
 
     if not math.isfinite(arguments.shift):
         raise SettingsError(f"--shift {arguments.shift} is not a finite number")

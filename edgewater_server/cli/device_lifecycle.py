@@ -24,7 +24,7 @@ from stream_jobs.cluster.hosts import require_first_host
 from .ca_hosts import report_outdated_hosts
 
 if TYPE_CHECKING:
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
     from edgewater_server.status.report_types import DeviceStats
     from lake.commits import Commits
 
@@ -108,8 +108,12 @@ def _replace(arguments: argparse.Namespace) -> int:
 
 
 def _print_replacement_commands(authority: CertificateAuthority, device: str) -> None:
-    from edgewater_server.ca.install_line import introduce_install_line
-    from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, format_device_install_line, format_replacement_command
+    from edgewater_server.fleet.ca.install_line import introduce_install_line
+    from edgewater_server.fleet.ca.join_token import (
+        JOIN_TOKEN_LIFE_S,
+        format_device_install_line,
+        format_replacement_command,
+    )
 
     now_s = int(time.time())
     token = authority.create_token(device, (), authority.store.setting("url"), JOIN_TOKEN_LIFE_S, now_s)
@@ -124,11 +128,11 @@ def _print_replacement_commands(authority: CertificateAuthority, device: str) ->
 
 
 def _open_authority(arguments: argparse.Namespace) -> CertificateAuthority | None:
-    from edgewater_server.ca.database import DATABASE
+    from edgewater_server.fleet.ca.database import DATABASE
 
     if arguments.ca is None and not (arguments.dir / "ca" / DATABASE).exists():
         return None
-    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
 
     return CertificateAuthority(arguments.ca or arguments.dir / "ca")
 
@@ -165,8 +169,8 @@ def _confirm_revocation(
 
 def _revoke(authority: CertificateAuthority, device: str) -> bool:
     """Revoke whatever admits the device. Return False if a server on this machine could not be told."""
-    from edgewater_server.ca.local_certificates import CertificateFolders
-    from edgewater_server.ca.sensor_passwords import PASSWORDS, remove_sensor
+    from edgewater_server.fleet.ca.local_certificates import CertificateFolders
+    from edgewater_server.fleet.ca.sensor_passwords import PASSWORDS, remove_sensor
 
     now_s = int(time.time())
     if remove_sensor(authority.directory / PASSWORDS, device):

@@ -25,7 +25,7 @@ from lake.devices.expectation import is_retired
 from lake.devices.selector import SELECTOR_HELP, parse_selector
 
 if TYPE_CHECKING:
-    from edgewater_server.device_list import ListedDevice
+    from edgewater_server.console.device_list import ListedDevice
 
 DEVICES_SHOWN = 200
 _NAMES_SHOWN = 3
@@ -80,7 +80,7 @@ def add_devices_command(parser: Parser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.device_list import CONSOLE_KEYS, device_list
+    from edgewater_server.console.device_list import CONSOLE_KEYS, device_list
     from lake.cli.shared_options import print_json
 
     needs_all_values = arguments.json or arguments.selector

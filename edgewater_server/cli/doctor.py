@@ -17,7 +17,7 @@ from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 from edgewater_server.status.report_types import WarningEntry
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_connection import KafkaConnection
+    from stream_jobs.kafka.connection import KafkaConnection
 
 _EXAMPLES = """\
 examples:
@@ -66,7 +66,7 @@ def _run(arguments: argparse.Namespace) -> int:
 def _report_health(arguments: argparse.Namespace) -> int:
     """Print a short summary. `status` and `agent doctor` have the details."""
     from edgewater.text.doctor_findings import format_findings
-    from edgewater_server.doctor.connections import FAILED, check_connections
+    from edgewater_server.operations.doctor.connections import FAILED, check_connections
     from edgewater_server.status.topic_source import find_cluster
 
     findings = check_connections(arguments.config)
@@ -146,8 +146,8 @@ def _list_lake_advice(directory: Path) -> list[str]:
 
 def _report_security(arguments: argparse.Namespace) -> int:
     from edgewater.text.doctor_findings import format_findings
-    from edgewater_server.doctor.collect import collect_security_evidence
-    from edgewater_server.doctor.owasp_grades import (
+    from edgewater_server.operations.doctor.collect import collect_security_evidence
+    from edgewater_server.operations.doctor.owasp_grades import (
         CATEGORIES,
         FAILED,
         OK,

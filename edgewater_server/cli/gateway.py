@@ -14,7 +14,7 @@ from edgewater.install_advice import advise_install
 from edgewater.protocol.names import check_device
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import escape_text
-from edgewater_server.gateway.settings import GatewaySettings
+from edgewater_server.fleet.gateway.settings import GatewaySettings
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 _ROWS_SHOWN = 20
@@ -47,7 +47,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     )
     if importlib.util.find_spec("uvicorn") is None:
         raise StopError(f"the gateway needs uvicorn, not installed: {advise_install('console')}")
-    from edgewater_server.gateway.service import run_gateway
+    from edgewater_server.fleet.gateway.service import run_gateway
     from stream_jobs.shared_status.sharing import find_status_log, share_status
 
     with share_status(find_status_log(arguments.config)):
@@ -69,8 +69,8 @@ def fetch_from_gateway(arguments: argparse.Namespace, path: str) -> Any:
     """Return the gateway's JSON response for `path`. Raise StopError with the reason if the request fails."""
     import http.client
 
-    from edgewater_server.controller.client import IDENTITIES
-    from edgewater_server.gateway.client import create_connection, find_gateway_url
+    from edgewater_server.fleet.controller.client import IDENTITIES
+    from edgewater_server.fleet.gateway.client import create_connection, find_gateway_url
 
     url = arguments.gateway or find_gateway_url(arguments.dir)
     if not url:

@@ -29,10 +29,10 @@ from edgewater.status.decoding import load_status
 from edgewater.text.escaping import escape_text
 from edgewater.text.plurals import count_of
 from edgewater.text.units import format_duration
-from edgewater_server.kafka.nodes import KafkaSettings
+from edgewater_server.brokers.kafka.nodes import KafkaSettings
 from edgewater_server.stack_files.data_directory import create_directory, find_lock_holder
 from edgewater_server.status.kafka_report_types import ClusterReport
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 
 DOWN_TIMEOUT_S = 40.0
 KILL_TIMEOUT_S = 10.0

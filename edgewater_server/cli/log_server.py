@@ -6,7 +6,7 @@ from pathlib import Path
 
 from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.text.escaping import log_to_stderr
-from edgewater_server.log_server.settings import LogSettings
+from edgewater_server.brokers.log_server.settings import LogSettings
 
 
 def add_run_options(parser: argparse.ArgumentParser) -> None:
@@ -17,9 +17,9 @@ def add_run_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.log_server import server
+    from edgewater_server.brokers.log_server import server
 
-    # Logging is not set up yet when this runs as `python -m edgewater_server.log_server`.
+    # Logging is not set up yet when this runs as `python -m edgewater_server.brokers.log_server`.
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s: %(message)s")
     settings = load_settings(LogSettings, "log", file=arguments.config, flags=flags_from(arguments, LogSettings))
     try:

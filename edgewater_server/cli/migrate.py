@@ -1,4 +1,4 @@
-"""The arguments of `edgewater migrate`. The work is done in `edgewater_server/migration/`."""
+"""The arguments of `edgewater migrate`. The work is done in `edgewater_server/operations/migration/`."""
 
 import argparse
 
@@ -27,7 +27,7 @@ def add_migrate_command(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.migration.move import migrate
+    from edgewater_server.operations.migration.move import migrate
 
     migrate(read_up_options(arguments), lambda text: print(make_printable(text), flush=True))
     print("start `edgewater up` as before")

@@ -43,7 +43,7 @@ def _print(text: str) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from edgewater_server.repair.data_folder import FolderRepair
+    from edgewater_server.operations.repair.data_folder import FolderRepair
     from edgewater_server.stack_files.manifest import verify_backup
     from lake.stores.object_store_url import is_url
 
@@ -68,7 +68,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 
 def _check_folder(folder: Path) -> None:
-    from edgewater_server.backup.folder import is_backup
+    from edgewater_server.operations.backup.folder import is_backup
 
     if not any((folder / name).exists() for name in ("run", "log", "lock")):
         raise StopError(f"there is no stack or log in {folder}; name another folder")

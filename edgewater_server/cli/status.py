@@ -18,7 +18,7 @@ from edgewater_server.status.reader import LakeStatsReader, get_lake_location, o
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.topic_source import add_cluster_options, follow_cluster, resolve_cluster
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 
 SAMPLE_S = 1.1
 WATCH_INTERVAL_S = 2.0

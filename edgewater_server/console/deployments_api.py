@@ -13,8 +13,8 @@ from edgewater.errors import RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.protocol.names import check_device
-from edgewater_server.controller.api_types import DeviceStatus
-from edgewater_server.controller.client import IDENTITIES, ControllerClient, find_console_client
+from edgewater_server.fleet.controller.api_types import DeviceStatus
+from edgewater_server.fleet.controller.client import IDENTITIES, ControllerClient, find_console_client
 
 DEVICES_SHOWN = 100
 REVISIONS_SHOWN = 20

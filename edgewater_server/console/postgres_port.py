@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 from edgewater.errors import RetryError, StopError
 from edgewater.install_advice import advise_install
 from edgewater_server.console.access.auth import Authenticator
-from edgewater_server.console_users import ConsoleUser, ConsoleUsers
-from edgewater_server.listener import open_listener
-from edgewater_server.postgres.server import PostgresServer
-from edgewater_server.postgres.session_settings import Dialect
+from edgewater_server.console.postgres.server import PostgresServer
+from edgewater_server.console.postgres.session_settings import Dialect
+from edgewater_server.console.users import ConsoleUser, ConsoleUsers
+from edgewater_server.serving.listener import open_listener
 from edgewater_server.stack_files.data_directory import check_port
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from edgewater.system.files.durable_files import sync_saved_file
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.data_file_lists import read_data_file_list
 from edgewater.system.shared_files.last_good_files import has_declared_nothing
-from edgewater_server.supervisor import STABLE_AFTER_S, Supervisor
+from edgewater_server.serving.supervisor import STABLE_AFTER_S, Supervisor
 
 from .boot_plan import StandIn
 from .event_labels import WARNING

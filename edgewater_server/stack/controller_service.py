@@ -11,13 +11,13 @@ from dataclasses import asdict
 from edgewater.settings.loading import load_settings
 from edgewater.status.base import Status
 from edgewater.system.processes.own_command import edgewater_command
-from edgewater_server.controller.settings import PORT, ControllerSettings
+from edgewater_server.fleet.controller.settings import PORT, ControllerSettings
+from edgewater_server.serving.supervisor import Service, Supervisor
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.stack_files.configuration import as_environment
 from edgewater_server.stack_files.data_directory import SavedPorts
-from edgewater_server.supervisor import Service, Supervisor
 
 _START_TIMEOUT_S = 20.0
 

@@ -10,13 +10,13 @@ from edgewater.settings.loading import load_settings
 from edgewater.status.services import GatewayStatus
 from edgewater.system.network.listen_addresses import client_host, format_host_port
 from edgewater.system.processes.own_command import edgewater_command
-from edgewater_server.gateway.call_rules import read_call_rules
-from edgewater_server.gateway.settings import PORT, GatewaySettings
+from edgewater_server.fleet.gateway.call_rules import read_call_rules
+from edgewater_server.fleet.gateway.settings import PORT, GatewaySettings
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack.stack import Stack, StackAddresses
 from edgewater_server.stack_files.configuration import as_environment
 from edgewater_server.stack_files.data_directory import SavedPorts
-from edgewater_server.supervisor import Service
 
 
 def start_gateway(stack: Stack, addresses: StackAddresses, saved_ports: SavedPorts, *, is_local: bool = False) -> str:

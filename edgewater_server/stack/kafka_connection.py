@@ -15,7 +15,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.doctor_findings import Finding
 from edgewater_server.stack_files.configuration import StackConfig
-from stream_jobs.kafka_connection import KafkaConnection, format_unreported_warning, load_log_connection
+from stream_jobs.kafka.connection import KafkaConnection, format_unreported_warning, load_log_connection
 
 _CHECK = "kafka"
 
@@ -56,7 +56,7 @@ def _describe_failure(error: EdgewaterError, subject: str = "") -> Finding:
 
 
 def _check_services(connection: KafkaConnection, services: Sequence[str]) -> Iterator[Finding]:
-    from stream_jobs.kafka_client.access_check import AccessChecker
+    from stream_jobs.kafka.client.access_check import AccessChecker
 
     try:
         checker = AccessChecker(connection)
@@ -87,8 +87,8 @@ def _check_services(connection: KafkaConnection, services: Sequence[str]) -> Ite
 
 
 def _check_sources(file: Path, log: KafkaConnection | None) -> Iterator[Finding]:
-    from stream_jobs.kafka_client.access_check import AccessChecker
-    from stream_jobs.mappings.definition.config import load_mappings
+    from stream_jobs.ingest.mappings.definition.config import load_mappings
+    from stream_jobs.kafka.client.access_check import AccessChecker
 
     for mapping in load_mappings(file):
         if not mapping.kafka or (connection := mapping.source or log) is None:

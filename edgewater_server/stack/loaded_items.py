@@ -11,8 +11,8 @@ from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater.status.agent import AgentStatus
 from edgewater.status.jobs import WorkerStatus
+from edgewater_server.serving.supervisor import SLOW_START_NOTICE_S, Supervisor
 from edgewater_server.stack_files.configuration import StackConfig
-from edgewater_server.supervisor import SLOW_START_NOTICE_S, Supervisor
 
 LOADING_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.05

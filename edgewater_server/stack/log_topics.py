@@ -10,7 +10,7 @@ from typing import Any
 
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import OWN_LOG_TOPICS, is_kafka_topic
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 
 from .event_labels import WARNING
 from .stack import Stack
@@ -50,10 +50,10 @@ class LogTopics:
 
     def _create(self, connection: KafkaConnection, names: set[str]) -> None:
         # Most projects have no such topic, and then this process does without the library's memory.
-        from stream_jobs.kafka_client.connecting import create_client
-        from stream_jobs.kafka_client.kafka_python import KafkaAdminClient
-        from stream_jobs.kafka_client.topic_checks import TopicSpec
-        from stream_jobs.kafka_client.topic_setup import create_topic
+        from stream_jobs.kafka.client.connecting import create_client
+        from stream_jobs.kafka.client.kafka_python import KafkaAdminClient
+        from stream_jobs.kafka.client.topic_checks import TopicSpec
+        from stream_jobs.kafka.client.topic_setup import create_topic
 
         with closing(create_client(KafkaAdminClient, connection, request_timeout_ms=_TIMEOUT_MS)) as admin:
             for name in sorted(names):

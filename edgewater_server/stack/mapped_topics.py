@@ -10,7 +10,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.system.files.file_versions import FileVersion, file_version
 from edgewater.system.shared_files.last_good_files import locate
 from edgewater_server.stack_files.configuration import StackConfig
-from stream_jobs.mappings.stack_journal import is_same_broker
+from stream_jobs.ingest.mappings.stack_journal import is_same_broker
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ class MappedTopics:
         configuration = StackConfig(copy)
         if not configuration.has_mappings:
             return {}
-        from stream_jobs.mappings.definition.config import parse_document
+        from stream_jobs.ingest.mappings.definition.config import parse_document
 
         default_urls = configuration.get_value("mapping", "mqtt") or own_url
         topics = {}

@@ -13,7 +13,7 @@ from edgewater.settings.loading import load_settings
 from lake.stores.location import has_lake
 from lake.stores.object_store_url import is_url
 from lake.stores.paths import IDENTITY
-from stream_jobs.kafka_connection import load_log_connection
+from stream_jobs.kafka.connection import load_log_connection
 from stream_jobs.worker.settings import WorkerSettings
 
 from .stack import Stack
@@ -31,7 +31,7 @@ def find_leftover_log(stack: Stack) -> Path | None:
     if not stack.configuration.external_log or not (folder / "catalog.sqlite").exists():
         return None
 
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
     try:
         with closing(LogClient(load_log_connection(stack.configuration.file))) as client:
@@ -44,7 +44,7 @@ def find_leftover_log(stack: Stack) -> Path | None:
 
 def read_topic_ids(log: Path) -> dict[str, str]:
     """Return the ids of an embedded log's topics by name."""
-    from edgewater_server.log_server.catalog import TopicCatalog
+    from edgewater_server.brokers.log_server.catalog import TopicCatalog
 
     with closing(TopicCatalog(log)) as catalog:
         return {topic.name: topic.id.hex for topic in catalog.load_topics()}
@@ -76,7 +76,7 @@ def check_migrated(stack: Stack) -> None:
 def check_other_workers(stack: Stack) -> None:
     """Raise StopError if workers that read the stack's external log use another lake."""
     from stream_jobs.group_lake import check_group_lake
-    from stream_jobs.kafka_client import WORKER_GROUP
+    from stream_jobs.kafka.client import WORKER_GROUP
 
     settings = load_settings(WorkerSettings, "worker", file=stack.configuration.file)
     check_group_lake(settings.log_connection, [WORKER_GROUP], stack.lake, settings.session_timeout_s)

@@ -15,8 +15,8 @@ from edgewater.errors import StopError
 from edgewater.status.base import Status
 from edgewater.status.status_file import StatusFile
 from edgewater.system.network.listen_addresses import is_loopback
-from edgewater_server.listener import LISTENER_VARIABLE, WAIT_COMMAND_VARIABLE, open_listener
-from edgewater_server.supervisor import Service, Supervisor
+from edgewater_server.serving.listener import LISTENER_VARIABLE, WAIT_COMMAND_VARIABLE, open_listener
+from edgewater_server.serving.supervisor import Service, Supervisor
 
 _WAIT_FOR_CLIENT = Path(__file__).with_name("wait_for_client.py")
 

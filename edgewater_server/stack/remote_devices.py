@@ -24,13 +24,13 @@ from edgewater.system.processes.container import is_container
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater.tls.certificate_names import CONSOLE_SERVICE, CONTROLLER_SERVICE, LOCAL_USER
 from edgewater.tls.enrollment_messages import parse_ca_url
-from edgewater_server.ca.sensor_passwords import PASSWORDS
-from edgewater_server.ca.settings import CaSettings
-from edgewater_server.controller.client import IDENTITIES
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
+from edgewater_server.fleet.ca.sensor_passwords import PASSWORDS
+from edgewater_server.fleet.ca.settings import CaSettings
+from edgewater_server.fleet.controller.client import IDENTITIES
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT, SavedPorts
-from edgewater_server.supervisor import Service
 
 from .stack import START_TIMEOUT_S, Stack
 from .startup_banner import format_join_commands
@@ -50,7 +50,7 @@ class RemoteDeviceAccess:
         self, directory: Path, host: str, configuration: StackConfig, device: str, function_file: str = ""
     ) -> None:
         """Open the CA, creating it if needed."""
-        from edgewater_server.ca.stack_ca import open_stack_ca
+        from edgewater_server.fleet.ca.stack_ca import open_stack_ca
 
         self.host = host
         self._configuration = configuration
@@ -86,10 +86,10 @@ class RemoteDeviceAccess:
 
     def _update_server_certificates(self) -> bool:
         """Reissue certificates that are revoked or have outdated names. Return True if the main address changed."""
-        from edgewater_server.ca.authority import validate_hosts
-        from edgewater_server.ca.given_hosts import list_given_hosts, record_given_host
-        from edgewater_server.ca.local_certificates import CertificateFolders
-        from edgewater_server.ca.machine_addresses import machine_addresses, machine_names
+        from edgewater_server.fleet.ca.authority import validate_hosts
+        from edgewater_server.fleet.ca.given_hosts import list_given_hosts, record_given_host
+        from edgewater_server.fleet.ca.local_certificates import CertificateFolders
+        from edgewater_server.fleet.ca.machine_addresses import machine_addresses, machine_names
 
         all_addresses = machine_addresses(6 if ":" in self.host else 4)[:10]
         addresses = all_addresses if client_host(self.host) != self.host else [self.host]
@@ -136,7 +136,7 @@ class RemoteDeviceAccess:
 
     def prepare_controller(self, port: int) -> Path:
         """Issue the certificates of the controller and of its local clients if needed, and return the controller's."""
-        from edgewater_server.ca.local_certificates import CertificateFolders
+        from edgewater_server.fleet.ca.local_certificates import CertificateFolders
 
         make_folder(self._identities_dir)
         self._identities_dir.chmod(0o700)
@@ -175,7 +175,7 @@ class RemoteDeviceAccess:
 
     def create_join_command(self) -> str:
         """Return the command that a user pastes on another machine, with a new token and its expiry time."""
-        from edgewater_server.ca.join_token import JOIN_TOKEN_LIFE_S, create_join_commands
+        from edgewater_server.fleet.ca.join_token import JOIN_TOKEN_LIFE_S, create_join_commands
 
         now_s = int(time.time())
         note = f"until {format_utc_minute(now_s + JOIN_TOKEN_LIFE_S)}"

@@ -1,6 +1,6 @@
 """Load the settings that `up` itself needs, and give their errors a file and a line.
 
-The check of a whole file builds on this, and is in `edgewater_server/check/settings.py`.
+The check of a whole file builds on this, and is in `edgewater_server/operations/check/settings.py`.
 """
 
 import json

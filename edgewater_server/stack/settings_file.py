@@ -11,8 +11,8 @@ from edgewater.errors import StopError
 from edgewater.scripts.includes import read_local_modules
 from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files.last_good_files import reading_copies, version_of
+from edgewater_server.serving.supervisor import Supervisor
 from edgewater_server.stack_files.configuration import ALARM_SETTINGS, ALARM_TABLES
-from edgewater_server.supervisor import Supervisor
 
 from .kept_versions import SETTINGS
 from .programs import Programs
@@ -203,7 +203,7 @@ def read_settings(path: Path) -> Version:
 
 
 def build_check_command(path: Path, host: str) -> Sequence[str]:
-    return (sys.executable, "-P", "-m", "edgewater_server.check.saved_settings", str(path), host)
+    return (sys.executable, "-P", "-m", "edgewater_server.operations.check.saved_settings", str(path), host)
 
 
 def _list_receiver_files(tables: Mapping[str, Any]) -> list[str]:

@@ -3,7 +3,7 @@
 from edgewater.errors import StopError, quote_value
 from edgewater.protocol.mqtt_url import MQTT_PORT, MQTTS_PORT
 from edgewater.system.processes.container import is_container
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.stack_files.data_directory import SavedPorts, check_port, choose_port
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from edgewater.system.shared_files import last_good_files
-from edgewater_server.supervisor import exit_with_parent
+from edgewater_server.serving.supervisor import exit_with_parent
 
 from .watched_files import Version, write_copies
 

@@ -25,7 +25,7 @@ from edgewater.system.shared_files.data_file_lists import read_data_file_list, w
 from edgewater.system.shared_files.last_good_files import SWITCHED_OFF, copy_path, modules_path, version_of
 from edgewater.system.shared_files.module_copies import encode_copies
 from edgewater.text.editor_encodings import decode_edited_file
-from edgewater_server.supervisor import Supervisor
+from edgewater_server.serving.supervisor import Supervisor
 
 FILE_BYTES_MAX = 4 * MIB
 """No loader accepts a larger file."""

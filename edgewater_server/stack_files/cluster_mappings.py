@@ -17,8 +17,8 @@ def check_cluster_mappings(settings_file: Path | None, directory: Path) -> None:
     configuration = StackConfig(settings_file)
     if settings_file is None or not configuration.has_mappings:
         return
-    from stream_jobs.mappings.definition.config import load_mappings
-    from stream_jobs.mappings.placement import refuse_mixed_brokers
+    from stream_jobs.ingest.mappings.definition.config import load_mappings
+    from stream_jobs.ingest.mappings.placement import refuse_mixed_brokers
 
     last_run = load_status(directory / "run", "up", UpStatus) or UpStatus()
     own_url = last_run.mqtt_url or MQTT_URL_DEFAULT

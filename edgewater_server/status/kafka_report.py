@@ -7,9 +7,9 @@ from edgewater import limits
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.plurals import count_of
-from stream_jobs.kafka_client import BRIDGE_GROUP
-from stream_jobs.kafka_client.acls import MAPPINGS_GROUP
-from stream_jobs.kafka_client.health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
+from stream_jobs.kafka.client import BRIDGE_GROUP
+from stream_jobs.kafka.client.acls import MAPPINGS_GROUP
+from stream_jobs.kafka.client.health import BrokerNode, ConsumerGroupState, PartitionState, Quorum
 from stream_jobs.shard_sets import decode_assignment, format_shard_ranges
 
 from .kafka_report_types import (

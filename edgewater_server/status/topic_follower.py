@@ -24,7 +24,7 @@ from .reader import REMOTE_SOURCES
 from .topic_view import TopicReader, TopicView
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_connection import KafkaConnection
+    from stream_jobs.kafka.connection import KafkaConnection
 
     from .expectations import ExpectationsCache
 
@@ -104,7 +104,7 @@ class ClusterFollower:
 @contextlib.contextmanager
 def follow_topic(directory: Path, connection: KafkaConnection, *, reads_registry: bool) -> Iterator[None]:
     """Add the cluster to the observations of `directory` during a `with` block."""
-    from stream_jobs.kafka_client.status_topic import StatusReader
+    from stream_jobs.kafka.client.status_topic import StatusReader
 
     follower = ClusterFollower(lambda: StatusReader(connection), directory if reads_registry else None)
     REMOTE_SOURCES[directory] = follower

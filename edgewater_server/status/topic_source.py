@@ -8,8 +8,8 @@ from edgewater.errors import SettingsError
 from edgewater.status.decoding import load_status
 from edgewater.status.services import UpStatus
 from edgewater.system.shared_files.last_good_files import is_under_up
-from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
-from stream_jobs.log_address import add_credential_options
+from stream_jobs.kafka.connection import KafkaConnection, load_log_connection
+from stream_jobs.kafka.log_address import add_credential_options
 from stream_jobs.shared_status.sharing import find_status_log
 from stream_jobs.shared_status.stack_id import get_stack_id
 

@@ -28,7 +28,7 @@ from .remote_services import DOWN_AFTER_S, RemoteServices
 from .stack_merge import select_services
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_client import LogRecord
+    from stream_jobs.kafka.client import LogRecord
 
 _FIRST_RECORD_S = 2.5 * records.HEARTBEAT_S
 _PRECISE_S = 1.5

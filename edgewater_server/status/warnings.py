@@ -13,7 +13,7 @@ from edgewater.status.ingest import SourceStatus
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import LowDiskEntry, UpStatus
 from stream_jobs.cluster.hosts import qualify_name
-from stream_jobs.kafka_connection import format_unreported_warning
+from stream_jobs.kafka.connection import format_unreported_warning
 
 from .command_options import find_directory_options
 from .disk_space import list_low_disks

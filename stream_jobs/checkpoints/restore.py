@@ -19,7 +19,7 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.shard_tables import ShardTable
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from edgewater.protocol.wire import Header, decode_header
-from stream_jobs.kafka_client import LogChangedError
+from stream_jobs.kafka.client import LogChangedError
 
 from .parts import PartJoiner
 from .records import StoredCheckpoint, decode_checkpoint, highest_checkpoint, retained_positions

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from edgewater.protocol.topics import LOG_BATCHES
 from stream_jobs.checkpoints.records import END
-from stream_jobs.kafka_client import LogChangedError, LogRecord
+from stream_jobs.kafka.client import LogChangedError, LogRecord
 
 
 class RecordReader(Protocol):

@@ -14,8 +14,8 @@ from edgewater.settings.loading import add_options, flags_from, load_settings
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
-from stream_jobs.bridge.name_wait import wait_for_name
-from stream_jobs.bridge.settings import BridgeSettings
+from stream_jobs.ingest.bridge.name_wait import wait_for_name
+from stream_jobs.ingest.bridge.settings import BridgeSettings
 from stream_jobs.shared_status.sharing import find_status_log, share_status
 from stream_jobs.shared_status.stack_id import get_stack_id
 
@@ -31,7 +31,7 @@ def add_bridge_options(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run one bridge until it receives a signal. Raise StopError if an operator must intervene."""
-    from stream_jobs.bridge.service import BridgeService
+    from stream_jobs.ingest.bridge.service import BridgeService
 
     log_to_stderr(logging.INFO, "%(asctime)s %(levelname)s %(name)s %(message)s")
     flags = flags_from(arguments, BridgeSettings)

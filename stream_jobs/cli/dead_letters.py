@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
     from lake.transaction_log.log_state import PositionState
     from stream_jobs.dead_letters.replay import ReplayOutcome
+    from stream_jobs.ingest.mappings.enrolled_devices import Enrollment
     from stream_jobs.jobs.job import Job
-    from stream_jobs.mappings.enrolled_devices import Enrollment
 
 LIMIT = 100_000
 FAILURES_SHOWN_MAX = 20
@@ -160,10 +160,10 @@ def _replay_messages(
     from lake.user_transactions.guard import AppendGuard
     from stream_jobs.dead_letters.decode import DeadLetterConverter, FindWritten
     from stream_jobs.dead_letters.replay import replay_dead_letters
+    from stream_jobs.ingest.mappings.definition.config import load_mappings
+    from stream_jobs.ingest.mappings.owner_file import read_owners
+    from stream_jobs.ingest.mappings.settings import MappingSettings
     from stream_jobs.jobs.loader import load_job
-    from stream_jobs.mappings.definition.config import load_mappings
-    from stream_jobs.mappings.owner_file import read_owners
-    from stream_jobs.mappings.settings import MappingSettings
 
     jobs = [load_job()]
     for job_id, job in loaded.items():
@@ -203,8 +203,8 @@ def _find_run_dir(directory: Path) -> Path:
 
 def _read_enrollment(directory: Path) -> Enrollment | None:
     """Return the enrolled devices of a stack, given its folder or the lake in that folder."""
-    from stream_jobs.mappings.enrolled_devices import EnrollmentFile
-    from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
+    from stream_jobs.ingest.mappings.enrolled_devices import EnrollmentFile
+    from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER
 
     if not (directory / JOURNAL_FOLDER).is_dir():
         directory = directory.resolve().parent

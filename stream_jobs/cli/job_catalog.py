@@ -11,7 +11,7 @@ from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns, escape_text
 from edgewater.text.units import format_duration
 from lake.cli.shared_options import DIRECTORY, add_command, add_json_option, open_selected_commits, print_json
-from stream_jobs.log_address import add_credential_options, resolve_log_connection
+from stream_jobs.kafka.log_address import add_credential_options, resolve_log_connection
 
 if TYPE_CHECKING:
     from lake.snapshots.internal_snapshot import InternalSnapshot
@@ -148,7 +148,7 @@ def _list_effects(snapshot: InternalSnapshot, deletion: JobDeletion, is_dropping
 
 def _delete_consumer_group(arguments: argparse.Namespace, job_id: str) -> None:
     """Raise StopError if the job still runs. A group that cannot be deleted is no obstacle: trimming ignores it."""
-    from stream_jobs.kafka_client import LogClient, get_consumer_group
+    from stream_jobs.kafka.client import LogClient, get_consumer_group
 
     group = get_consumer_group(job_id)
     is_running = False

@@ -23,7 +23,7 @@ from stream_jobs.cli.job_catalog import add_catalog_commands
 from stream_jobs.cli.lake_option import add_lake_option
 from stream_jobs.cli.rerun import add_rerun_command
 from stream_jobs.jobs.template import JOB_TEMPLATE, TEST_TEMPLATE
-from stream_jobs.log_address import BOOTSTRAP_DEFAULT, find_log_address
+from stream_jobs.kafka.log_address import BOOTSTRAP_DEFAULT, find_log_address
 from stream_jobs.shared_status.settings import StatusSettings
 from stream_jobs.worker.settings import WorkerSettings
 

@@ -24,13 +24,13 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.text.escaping import escape_lines
 from edgewater.text.plurals import count_of
 from edgewater.text.tables import align_columns
-from stream_jobs.bridge.shards.rebalance_plan import RATIO_MAX, compute_imbalance, plan_rebalance
-from stream_jobs.log_address import add_log_options, resolve_log_connection
+from stream_jobs.ingest.bridge.shards.rebalance_plan import RATIO_MAX, compute_imbalance, plan_rebalance
+from stream_jobs.kafka.log_address import add_log_options, resolve_log_connection
 from stream_jobs.shard_sets import parse_shards
 
 if TYPE_CHECKING:
-    from stream_jobs.bridge.shards.current_placement import CurrentPlacement
-    from stream_jobs.kafka_client import LogClient, LogProducer
+    from stream_jobs.ingest.bridge.shards.current_placement import CurrentPlacement
+    from stream_jobs.kafka.client import LogClient, LogProducer
 
 _POLL_S = 0.5
 _TIMEOUT_S = 300.0
@@ -134,8 +134,8 @@ def _add_subcommand(
 @contextmanager
 def _connect_to_log(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, CurrentPlacement]]:
     """Yield a log client and the current placement of the shards."""
-    from stream_jobs.bridge.shards.current_placement import CurrentPlacement
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.ingest.bridge.shards.current_placement import CurrentPlacement
+    from stream_jobs.kafka.client import LogClient
 
     client = LogClient(resolve_log_connection(arguments), client_id="edgewater-shards")
     try:
@@ -148,7 +148,7 @@ def _connect_to_log(arguments: argparse.Namespace) -> Iterator[tuple[LogClient, 
 
 @contextmanager
 def _open_producer(arguments: argparse.Namespace) -> Iterator[LogProducer]:
-    from stream_jobs.kafka_client import LogProducer
+    from stream_jobs.kafka.client import LogProducer
 
     producer = LogProducer(resolve_log_connection(arguments), client_id="edgewater-shards")
     try:
@@ -158,7 +158,7 @@ def _open_producer(arguments: argparse.Namespace) -> Iterator[LogProducer]:
 
 
 def _sample_shard_loads(client: LogClient) -> dict[int, float]:
-    from stream_jobs.bridge.shards.load_sampling import compute_shard_rates, sample_partition
+    from stream_jobs.ingest.bridge.shards.load_sampling import compute_shard_rates, sample_partition
 
     samples = (sample_partition(client, partition) for partition in range(client.partition_count(LOG_BATCHES)))
     return compute_shard_rates([sample for sample in samples if sample is not None])
@@ -269,7 +269,7 @@ def _apply_shard_table(
     arguments: argparse.Namespace, client: LogClient, placement: CurrentPlacement, table: ShardTable
 ) -> int:
     """Print the moves that `table` requires. Unless this is a dry run, write it and wait for the bridges."""
-    from stream_jobs.bridge.shard_moves import reconstruct_lost_tables
+    from stream_jobs.ingest.bridge.shard_moves import reconstruct_lost_tables
 
     before = placement.table.partitions
     moved = [shard for shard in range(limits.SHARDS) if before[shard] != table.partitions[shard]]

@@ -32,15 +32,15 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Header, Kind, encode_batch, parse_message_header
 from lake.devices.tombstones import Tombstones
 from lake.tables.aggregate import add_minutes
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem
+from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwners
+from stream_jobs.ingest.mappings.definition.rules import READINGS_TEXT, Mapping
+from stream_jobs.ingest.mappings.enrolled_devices import Enrollment
+from stream_jobs.ingest.mappings.writing.batch_rows import BatchColumns
 from stream_jobs.jobs.append_buffer import AppendBuffer, SchemaCheck, concat_chunks
 from stream_jobs.jobs.column_converter import ColumnConverter
 from stream_jobs.jobs.default_job import earlier_steps
 from stream_jobs.jobs.job import DEFAULT_JOB, KNOWN_STREAMS, Job
-from stream_jobs.mappings.decoding.decode import DecodedItem
-from stream_jobs.mappings.decoding.device_owners import DeviceOwners
-from stream_jobs.mappings.definition.rules import READINGS_TEXT, Mapping
-from stream_jobs.mappings.enrolled_devices import Enrollment
-from stream_jobs.mappings.writing.batch_rows import BatchColumns
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions.upgrade_offsets import Positions, list_skipping_jobs
 from stream_jobs.worker.rows.dead_letter_rows import DEAD_LETTERS, build_dead_letter_rows

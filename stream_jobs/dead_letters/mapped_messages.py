@@ -16,16 +16,16 @@ from edgewater.protocol.fixed_phrases import (
     format_mapping_prefix,
     parse_mapping_reason,
 )
-from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.decoding.device_owners import DeviceOwners
-from stream_jobs.mappings.decoding.partial_letters import (
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.ingest.mappings.decoding.device_owners import DeviceOwners
+from stream_jobs.ingest.mappings.decoding.partial_letters import (
     DEVICE_PATH_PREFIX,
     decode_partial_payload,
     describe_left_out,
     encode_partial_payload,
 )
-from stream_jobs.mappings.definition.rules import Mapping
-from stream_jobs.mappings.enrolled_devices import Enrollment
+from stream_jobs.ingest.mappings.definition.rules import Mapping
+from stream_jobs.ingest.mappings.enrolled_devices import Enrollment
 
 
 class RemainingLetter(NamedTuple):

@@ -20,7 +20,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.job import DEFAULT_JOB
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
 CLOCK_SKEW_MAX = timedelta(seconds=5)
 

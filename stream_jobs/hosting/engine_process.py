@@ -29,7 +29,7 @@ from edgewater.system.processes.stop_signals import handle_stop_signals
 from edgewater.text.escaping import log_to_stderr
 from lake.query.connection_cache import start_closing_idle_databases
 from stream_jobs.group_lake import GroupLake
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.lake_exit import leave_lake
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.shared_status.settings import StatusSettings

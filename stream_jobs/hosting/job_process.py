@@ -92,7 +92,7 @@ def _offer_steps(
 def _share_status() -> contextlib.AbstractContextManager[None]:
     if (connection := os.environ.pop(_STATUS_LOG_VARIABLE, None)) is None:
         return contextlib.nullcontext()
-    from stream_jobs.kafka_connection import KafkaConnection
+    from stream_jobs.kafka.connection import KafkaConnection
     from stream_jobs.shared_status.sharing import share_status
 
     return share_status(KafkaConnection(**json.loads(connection)))

@@ -23,7 +23,7 @@ def check_job_lake(
     if not (has_consumer or has_engine):
         return
 
-    from stream_jobs.kafka_client import get_consumer_group
+    from stream_jobs.kafka.client import get_consumer_group
 
     from .step_group import get_step_group
 

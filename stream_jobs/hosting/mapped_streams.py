@@ -41,7 +41,9 @@ def _read_streams(document: TomlFile) -> dict[str, dict[str, str]]:
     """Return the types of the declared columns, by table."""
     if not document.tables.get("mappings"):
         return {}
-    from stream_jobs.mappings.definition.config import parse_document  # Other projects need not load the presets.
+    from stream_jobs.ingest.mappings.definition.config import (
+        parse_document,  # Other projects need not load the presets.
+    )
 
     streams: dict[str, dict[str, str]] = {}
     for mapping in parse_document(document):

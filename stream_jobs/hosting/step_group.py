@@ -19,7 +19,7 @@ from edgewater.errors import EdgewaterError
 from lake.snapshots.progress import SLOTS
 from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake
-from stream_jobs.kafka_client import get_consumer_group
+from stream_jobs.kafka.client import get_consumer_group
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.consuming.assignment_wait import describe_assignment_wait
 from stream_jobs.worker.consuming.event_loop import run_event_loop

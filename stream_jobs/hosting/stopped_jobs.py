@@ -15,10 +15,10 @@ from edgewater.status.notices import Notice
 from edgewater.status.periodic import PeriodicCheck
 from stream_jobs.hosting.status_files import list_running_jobs
 from stream_jobs.hosting.step_group import get_step_group
-from stream_jobs.kafka_client import get_consumer_group
+from stream_jobs.kafka.client import get_consumer_group
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
 _log = logging.getLogger("edgewater.worker")
 

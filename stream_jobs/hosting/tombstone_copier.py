@@ -17,8 +17,8 @@ from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.processes.background_threads import start_thread_without_signals
 from lake.devices.tombstones import TOMBSTONES_POSITION, Tombstones, decode_tombstones
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, get_cluster
-from stream_jobs.mappings.erasure_notes import ErasureNotes, list_copy_requests
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
+from stream_jobs.ingest.mappings.erasure_notes import ErasureNotes, list_copy_requests
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
 if TYPE_CHECKING:
     from lake.commits import Commits

@@ -30,7 +30,7 @@ from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher
 from stream_jobs.shared_status.stack_id import get_stack_id
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_client import LogRecord
+    from stream_jobs.kafka.client import LogRecord
 
 _log = logging.getLogger("edgewater.status")
 
@@ -161,7 +161,7 @@ class SharedPresence:
         self._due_s = now_s + pause_s
 
     def _read_topic(self, partition: int, window_s: float) -> Iterator[LogRecord]:
-        from stream_jobs.kafka_client.status_topic import StatusReader
+        from stream_jobs.kafka.client.status_topic import StatusReader
 
         with contextlib.closing(StatusReader(self._publisher.connection)) as reader:
             yield from reader.read(partition, window_s)

@@ -4,7 +4,7 @@ import contextlib
 from pathlib import Path
 
 from edgewater.settings.loading import load_settings
-from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
+from stream_jobs.kafka.connection import KafkaConnection, load_log_connection
 
 from .settings import StatusSettings
 

@@ -9,7 +9,7 @@ from typing import Any
 import lake
 from edgewater.status.status_file import read_status
 from edgewater.system.error_messages import EXIT_FAILED
-from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
+from edgewater_server.operations.demo.verify import LedgerComparison, compare_with_ledgers
 from tests.support.faults.chaos_runs import RUNS_VARIABLE, RunWatch
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services

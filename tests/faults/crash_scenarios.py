@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import lake
-from edgewater_server.demo.verify import Row, message_rows
+from edgewater_server.operations.demo.verify import Row, message_rows
 from tests.faults.chain import Chain
 from tests.support.faults.chaos_checker import SnapshotWatch, spool_epochs
 from tests.support.faults.chaos_points import CrashPoint

@@ -10,7 +10,7 @@ from kafka import KafkaAdminClient
 
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.servers import embedded_services

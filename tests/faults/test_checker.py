@@ -18,7 +18,7 @@ import lake
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.wire import decode_header
-from edgewater_server.demo.verify import ledger_rows
+from edgewater_server.operations.demo.verify import ledger_rows
 from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate

@@ -10,7 +10,7 @@ import pytest
 from kafka.protocol import admin
 from kafka.protocol.consumer import OffsetCommitRequest, OffsetCommitResponse
 
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.services.log_wire import Wire, frame
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import until

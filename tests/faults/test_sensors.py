@@ -9,7 +9,7 @@ import pytest
 
 import lake
 from edgewater.status.status_file import read_status
-from edgewater_server.backup import create, journals
+from edgewater_server.operations.backup import create, journals
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.forked import run
 from tests.support.ports import free_port

@@ -9,8 +9,8 @@ from unittest import mock
 import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES, batch_topic, hello_topic
-from stream_jobs.mqtt_client.packets import encode_qos0_publish, encode_qos1_publish
-from stream_jobs.mqtt_client.pinging_connection import PingingConnection
+from stream_jobs.ingest.mqtt_client.packets import encode_qos0_publish, encode_qos1_publish
+from stream_jobs.ingest.mqtt_client.pinging_connection import PingingConnection
 from tests.support.fakes.bridge_harness import BridgeHarness
 
 PARTITIONS = 2

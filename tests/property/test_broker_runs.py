@@ -10,9 +10,9 @@ from unittest import mock
 
 import pytest
 
-from edgewater_server.mqtt_broker.acl import AccessControlList, parse_grants
-from edgewater_server.mqtt_broker.connection import ClientConnection, Credentials
-from edgewater_server.mqtt_broker.journal import get_number, read_journal, split_message
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, parse_grants
+from edgewater_server.brokers.mqtt_broker.connection import ClientConnection, Credentials
+from edgewater_server.brokers.mqtt_broker.journal import get_number, read_journal, split_message
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string
 from tests.support.fakes.journaling_broker import connect_mapping, mapping, run_broker, subscribe
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from edgewater.errors import DecodeError
 from edgewater.tls.certificate import CertificateInfo, parse_certificate_info
 from edgewater.tls.enrollment_messages import CertificateGrant, EnrollmentToken, EnrollRequest, decode
-from edgewater_server.ca.x509 import (
+from edgewater_server.fleet.ca.x509 import (
     CertificateSigner,
     derive_public_key,
     extract_request_key,

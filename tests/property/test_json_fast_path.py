@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.decoding import decode, decoded_items, json_fast_path
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.decoding.payloads import DEPTH_MAX, PAYLOAD_BYTES_MAX
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.decoding import decode, decoded_items, json_fast_path
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.decoding.payloads import DEPTH_MAX, PAYLOAD_BYTES_MAX
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 
 PLAIN = 'topic = "s/#"\ndevice = "{1}"\n'
 PLAIN_TOPICS = ["s/one/level", "s/one/flow", "s/two/a"]

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.batches import (
+from edgewater_server.brokers.log_server.batches import (
     HEADER_BYTES,
     compute_checksum,
     find_record_by_time,
@@ -14,9 +14,9 @@ from edgewater_server.log_server.batches import (
     stamp_header,
     validate_batch,
 )
-from edgewater_server.log_server.error_codes import ProtocolError
-from edgewater_server.log_server.index import SparseIndex
-from tests.unit.edgewater_server.log_server.log_records import make_batch
+from edgewater_server.brokers.log_server.error_codes import ProtocolError
+from edgewater_server.brokers.log_server.index import SparseIndex
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch
 
 BATCH = make_batch([b"one", b"two", b"three"], producer=5, epoch=0, sequence=0, timestamps=[10, 30, 20])
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.codec import SUPPORTED, decode_request
+from edgewater_server.brokers.log_server.codec import SUPPORTED, decode_request
 
 KINDS = [(key, version) for key, (_, least, most) in SUPPORTED.items() for version in range(least, most + 1)]
 TEXTS = {"string": st.text(max_size=8), "bytes": st.binary(max_size=8), "records": st.binary(max_size=80)}

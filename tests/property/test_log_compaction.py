@@ -10,10 +10,10 @@ from unittest.mock import patch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater_server.log_server import compaction, maintenance
-from edgewater_server.log_server.segment import PREALLOCATE_BYTES
-from tests.unit.edgewater_server.log_server.log_compacting import COMPACTED, World, read_all, world_in
-from tests.unit.edgewater_server.log_server.log_records import make_batch, sync
+from edgewater_server.brokers.log_server import compaction, maintenance
+from edgewater_server.brokers.log_server.segment import PREALLOCATE_BYTES
+from tests.unit.edgewater_server.brokers.log_server.log_compacting import COMPACTED, World, read_all, world_in
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch, sync
 
 CONFIGS = {**COMPACTED, "cleanup.policy": "compact,delete", "delete.retention.ms": "100"}
 POINTS = [f"log.compaction.{name}" for name in ("written", "renamed", "removing", "settled", "noted")]

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from edgewater.errors import DecodeError
-from edgewater_server.log_server.memory_budget import MemoryBudget
-from edgewater_server.log_server.request_frames import BACKLOG_BYTES, INITIAL_ALLOCATION_BYTES, FrameReader
+from edgewater_server.brokers.log_server.memory_budget import MemoryBudget
+from edgewater_server.brokers.log_server.request_frames import BACKLOG_BYTES, INITIAL_ALLOCATION_BYTES, FrameReader
 
 ALLOWED = 600_000
 SIZES = st.one_of(

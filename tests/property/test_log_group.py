@@ -3,8 +3,14 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater_server.log_server.consumer_group import ConsumerGroup, GroupState, JoinReply, JoinRequest, Replies
-from edgewater_server.log_server.error_codes import ErrorCode
+from edgewater_server.brokers.log_server.consumer_group import (
+    ConsumerGroup,
+    GroupState,
+    JoinReply,
+    JoinRequest,
+    Replies,
+)
+from edgewater_server.brokers.log_server.error_codes import ErrorCode
 
 SESSION_S, REBALANCE_S = 5.0, 8.0
 CLIENTS = 4

@@ -6,10 +6,10 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from edgewater_server.log_server.batches import parse_header, validate_batch
-from edgewater_server.log_server.partition import LogPartition
-from edgewater_server.log_server.segment import PREALLOCATE_BYTES, segment_path
-from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
+from edgewater_server.brokers.log_server.batches import parse_header, validate_batch
+from edgewater_server.brokers.log_server.partition import LogPartition
+from edgewater_server.brokers.log_server.segment import PREALLOCATE_BYTES, segment_path
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch, make_partition, sync
 
 SEGMENT_BYTES = 4096
 

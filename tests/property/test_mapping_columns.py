@@ -8,19 +8,19 @@ from types import SimpleNamespace
 import pytest
 
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.decoding import decode, uniform_decoder
-from stream_jobs.mappings.decoding.decode import DecodedItem, UniformItems
-from stream_jobs.mappings.decoding.payload_times import parse_time_us, parse_times_us
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.kafka_source import reader as kafka_reader
-from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.writing import batch_rows
-from stream_jobs.mappings.writing.collector import BatchCollector
-from stream_jobs.mappings.writing.mapped_batch import PendingMessage
-from stream_jobs.mqtt_client.packets import Publish
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.decoding import decode, uniform_decoder
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, UniformItems
+from stream_jobs.ingest.mappings.decoding.payload_times import parse_time_us, parse_times_us
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.kafka_source import reader as kafka_reader
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.writing import batch_rows
+from stream_jobs.ingest.mappings.writing.collector import BatchCollector
+from stream_jobs.ingest.mappings.writing.mapped_batch import PendingMessage
+from stream_jobs.ingest.mqtt_client.packets import Publish
 from tests.support.data.mapped_rows import use_general_decoder
 from tests.support.fakes.mapping_service import deliver, get_mqtt_source
 

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.formats.detection import detect_format
-from stream_jobs.mappings.formats.sparkplug_nodes import MissingBirthError
+from stream_jobs.ingest.mappings.formats.detection import detect_format
+from stream_jobs.ingest.mappings.formats.sparkplug_nodes import MissingBirthError
 from tests.support.data.mapped_rows import RECEIVED_US, list_rows, make_decoder
 from tests.support.services.sparkplug import encode_metric, encode_payload
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.learning.inference import MappingProposal, SampledMessage, propose_mappings
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.learning.inference import MappingProposal, SampledMessage, propose_mappings
 from tests.support.data.payload_shapes import NOW_US, SHAPES, Recording, generate_recording
 
 ROUNDS = [1, pytest.param(10, marks=pytest.mark.extended)]

@@ -12,14 +12,14 @@ import pytest
 
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings.decoding import shape_learner
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.enrolled_devices import Enrollment
-from stream_jobs.mappings.outbox.marks import JournalMarks
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.writing.mapped_batch import MappedBatch
-from stream_jobs.mqtt_client.packets import PublishRun, encode_arrival
+from stream_jobs.ingest.mappings.decoding import shape_learner
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.enrolled_devices import Enrollment
+from stream_jobs.ingest.mappings.outbox.marks import JournalMarks
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.writing.mapped_batch import MappedBatch
+from stream_jobs.ingest.mqtt_client.packets import PublishRun, encode_arrival
 from tests.support.data.mapped_rows import make_decoder, use_general_decoder
 from tests.support.fakes.mapping_service import deliver, get_mqtt_source
 

@@ -15,10 +15,10 @@ import threading
 import pytest
 
 import lake
-from edgewater_server import console_users as users
+from edgewater_server.console import users
 from edgewater_server.console.access import auth
-from edgewater_server.postgres import server
-from edgewater_server.postgres.types import TYPES
+from edgewater_server.console.postgres import server
+from edgewater_server.console.postgres.types import TYPES
 from tests.support.data.lake_rows import readings
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 from tests.support.services.postgres_wire import (

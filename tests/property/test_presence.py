@@ -10,8 +10,8 @@ from starlette.testclient import TestClient
 
 from edgewater.protocol.health_reports import make_report
 from edgewater_server.console.app import ConsoleApp
+from edgewater_server.console.device_list import device_list
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.device_list import device_list
 from edgewater_server.status.device_stats import collect_all_devices, read_presence_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report

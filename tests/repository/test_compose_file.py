@@ -11,7 +11,7 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import SECTIONS, import_settings_class
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.kafka.jars import KAFKA_VERSION
+from edgewater_server.brokers.kafka.jars import KAFKA_VERSION
 from tests.support.processes import ROOT
 from tests.support.wait import DEADLINE_S
 

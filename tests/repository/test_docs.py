@@ -15,7 +15,7 @@ from edgewater.testing import FunctionKit
 from edgewater_server.alarms.definition import conditions as alarm_conditions
 from edgewater_server.alarms.definition import keys as alarm_keys
 from edgewater_server.alarms.definition import receiver_config
-from edgewater_server.gateway.call_rules import CALL_RULE_KEYS, CallRule
+from edgewater_server.fleet.gateway.call_rules import CALL_RULE_KEYS, CallRule
 from tests.repository.sources import project_files, relative
 from tests.support.pages import blocks_of
 from tools import reference

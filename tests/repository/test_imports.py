@@ -46,21 +46,21 @@ IMPORTERS_MAX = {
 """For each library, how many modules of each package may import it. Packages that are not listed may not."""
 
 ALLOWED_IMPORTERS = {
-    "aiokafka": {"stream_jobs/worker/consuming/faust_source.py", "stream_jobs/kafka_client/kafka_python_internals.py"},
+    "aiokafka": {"stream_jobs/worker/consuming/faust_source.py", "stream_jobs/kafka/client/kafka_python_internals.py"},
     "cryptography": {
         "edge_agent/enrollment/keys.py",
-        "edgewater_server/ca/x509.py",
-        "edgewater_server/controller/signing.py",
+        "edgewater_server/fleet/ca/x509.py",
+        "edgewater_server/fleet/controller/signing.py",
     },
     "duckdb": {"lake/query/checked_duckdb.py"},
     "faust": {"stream_jobs/worker/consuming/faust_source.py"},
     "mode": {"stream_jobs/worker/consuming/faust_source.py"},
-    "kafka": {"stream_jobs/kafka_client/kafka_python.py", "edgewater_server/log_server/codec.py"},
+    "kafka": {"stream_jobs/kafka/client/kafka_python.py", "edgewater_server/brokers/log_server/codec.py"},
     "obstore": {"lake/stores/object_store.py"},
     "opentelemetry": {"edgewater/system/tracing.py"},
     "paho": {
         "edge_agent/uplink/mqtt_connection.py",
-        "stream_jobs/mqtt_client/paho_client.py",
+        "stream_jobs/ingest/mqtt_client/paho_client.py",
         "edgewater/tls/paho_adapter.py",
     },
     "waitress": {"edge_agent/functions/wsgi/http_server.py"},
@@ -204,7 +204,7 @@ def test_up_itself_loads_no_server_library() -> None:
 
 
 def test_controller_loads_no_server_library_but_cryptography() -> None:
-    assert loaded_by("import edgewater_server.controller.service") & {*SERVER_LIBRARIES} == {"cryptography"}
+    assert loaded_by("import edgewater_server.fleet.controller.service") & {*SERVER_LIBRARIES} == {"cryptography"}
 
 
 def test_lake_loads_no_mqtt_or_kafka_client() -> None:

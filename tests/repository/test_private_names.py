@@ -48,7 +48,7 @@ INHERITED_NAMES = {
 }
 """For each adapter, the private names of a library's classes that its subclasses use or override."""
 
-KAFKA_PYTHON_ADAPTER = "stream_jobs/kafka_client/kafka_python_internals.py"
+KAFKA_PYTHON_ADAPTER = "stream_jobs/kafka/client/kafka_python_internals.py"
 KAFKA_PYTHON_NAMES = {
     "kafka:KafkaConsumer": {"_coordinator", "_fetcher"},
     "kafka:KafkaProducer": {"_accumulator", "_metadata", "_sender"},

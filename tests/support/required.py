@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.kafka.jars import cache_dir, missing_prerequisites
+from edgewater_server.brokers.kafka.jars import cache_dir, missing_prerequisites
 from tests.support.compilers import missing_gcc, missing_jdk
 from tests.support.faults.loop_disk import missing_loop_disk
 from tests.support.processes import ROOT

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from edgewater_server.alarms.definition import keys
 from edgewater_server.alarms.definition.conditions import list_conditions
 from edgewater_server.alarms.definition.receiver_config import list_kinds
-from edgewater_server.gateway.call_rules import CALL_RULE_KEYS
-from stream_jobs.mappings.definition.config import KEYS as MAPPING_KEYS
-from stream_jobs.mappings.definition.presets import PRESETS
+from edgewater_server.fleet.gateway.call_rules import CALL_RULE_KEYS
+from stream_jobs.ingest.mappings.definition.config import KEYS as MAPPING_KEYS
+from stream_jobs.ingest.mappings.definition.presets import PRESETS
 
 from .markdown import format_table
 

@@ -15,7 +15,11 @@ from .verdicts import Verdict
 
 RESOLVE_TIMEOUT_S = 120.0
 LISTS = ("requirements/*.txt", "tests/compatibility/kafka/old-clients/*.txt", "tests/support/services/spark*/*.txt")
-POMS = ("edgewater_server/kafka/pom.xml", "tests/compatibility/kafka/java/pom.xml", "tests/support/services/*/pom.xml")
+POMS = (
+    "edgewater_server/brokers/kafka/pom.xml",
+    "tests/compatibility/kafka/java/pom.xml",
+    "tests/support/services/*/pom.xml",
+)
 _BLOCK = re.compile(r"^([A-Za-z0-9].*?)(?=^\S|\Z)", re.MULTILINE | re.DOTALL)
 _OPTIONS = ("--all-extras", "--group", "dev", "--universal", "--python-version", "3.11", "--generate-hashes")
 

@@ -16,7 +16,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.streams import DEVICE
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import encode_batch, encode_columns
-from stream_jobs.kafka_client import LogClient, LogProducer
+from stream_jobs.kafka.client import LogClient, LogProducer
 
 from .load import Load
 from .steady_sensors import SteadySensors

@@ -1,6 +1,6 @@
 """The protocol for sources of rows that infer nothing: files that a mapping decodes, and SQL queries.
 
-`stream_jobs.mappings.history` and `lake.file_tables.file_rows` implement it. A device's installation has neither.
+`stream_jobs.ingest.mappings.history` and `lake.file_tables.file_rows` implement it. A device has neither.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.config_types import RuleKind, sanitize_field
 from edgewater_server.alarms.definition.message_fields import fill_json_template
 from edgewater_server.alarms.tracking.tracker import AlarmRecord
-from edgewater_server.gateway.call_rules import CallRule
+from edgewater_server.fleet.gateway.call_rules import CallRule
 
 from .table import CallRecord
 

@@ -6,7 +6,7 @@ Nothing here reads a clock or does I/O.
 import logging
 from collections.abc import Sequence
 
-from edgewater_server.mqtt_broker.command_topics import DEVICE_FIELD, fill_command_topic
+from edgewater_server.brokers.mqtt_broker.command_topics import DEVICE_FIELD, fill_command_topic
 
 from .target import Target
 

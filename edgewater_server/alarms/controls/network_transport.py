@@ -26,9 +26,9 @@ from edgewater_server.alarms.calls.attempt import TIME_LEFT_S_MIN, CallAttempt, 
 from edgewater_server.alarms.definition.config_types import Receiver, sanitize_field
 from edgewater_server.alarms.definition.controls import Control, ControlValue
 from edgewater_server.alarms.definition.rules_file import RulesFile
-from edgewater_server.gateway.call_rules import CallRule, find_call_rule
+from edgewater_server.fleet.gateway.call_rules import CallRule, find_call_rule
 from edgewater_server.stack_files.configuration import StackConfig
-from stream_jobs.mqtt_client.host_brokers import list_brokers
+from stream_jobs.ingest.mqtt_client.host_brokers import list_brokers
 
 from .publisher import BrokerPublisher, Command
 from .transport import INTERNAL_ERROR, RunResult, SendOutcome, SendResult

@@ -19,8 +19,8 @@ from edgewater_server.alarms.calls.attempt import TIME_LEFT_S_MIN
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.alarms.receivers.mqtt import connect
-from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
-from stream_jobs.mqtt_client.paho_client import build_expiry
+from stream_jobs.ingest.mqtt_client.one_shot import OneShotMqttClient
+from stream_jobs.ingest.mqtt_client.paho_client import build_expiry
 
 from .transport import INTERNAL_ERROR, SendOutcome, SendResult
 

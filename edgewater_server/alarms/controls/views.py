@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from edgewater.protocol.names import label_device
-from edgewater_server.mqtt_broker.command_topics import fill_command_topic
+from edgewater_server.brokers.mqtt_broker.command_topics import fill_command_topic
 from lake.snapshots.internal_snapshot import InternalSnapshot
 
 from .tables import Declaration, Source, State, TargetRecord, Value, format_value, load_controls

@@ -12,7 +12,7 @@ from edgewater.protocol.names import check_device, check_function
 from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from edgewater.tls.identity import read_certificate_info
-from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule
+from edgewater_server.fleet.gateway.call_rules import LOCAL, CallRule, find_call_rule
 
 from .config_types import FIELD, parse_seconds
 

@@ -24,7 +24,7 @@ from edgewater.settings.toml_file import TomlFile
 from edgewater.settings.toml_table import TomlTable
 from edgewater.system.zone_rules import load_zone
 from edgewater.text.name_patterns import is_pattern, make_matcher
-from edgewater_server.gateway.call_rules import parse_call_rules
+from edgewater_server.fleet.gateway.call_rules import parse_call_rules
 from edgewater_server.stack_files.console_settings import ConsoleSettings
 from lake.devices.selector import Selector, read_selector
 from lake.snapshots.saved_queries import parse_query
@@ -41,7 +41,7 @@ from .statestream import StatestreamDevices
 from .stored_words import add_stored_numbers, parse_valid_mappings
 
 if TYPE_CHECKING:
-    from stream_jobs.mappings.definition.rules import Mapping
+    from stream_jobs.ingest.mappings.definition.rules import Mapping
 
 ALARMS_MAX = 10_000
 RECEIVERS_MAX = 1000

@@ -14,7 +14,7 @@ from edgewater.settings.sections import suggest_name
 from edgewater.settings.toml_table import TomlTable
 from edgewater.text.name_patterns import is_pattern
 from edgewater.tls.identity import read_certificate_info
-from edgewater_server.mqtt_broker.command_topics import parse_control_device, parse_control_topic
+from edgewater_server.brokers.mqtt_broker.command_topics import parse_control_device, parse_control_topic
 from lake.devices.selector import Selector, read_selector
 
 from .call_receiver import parse_function

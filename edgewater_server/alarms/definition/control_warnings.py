@@ -5,7 +5,7 @@ from pathlib import Path
 
 from edgewater.settings.toml_file import TomlFile
 from edgewater.text.name_patterns import make_matcher
-from edgewater_server.gateway.call_rules import find_call_rule
+from edgewater_server.fleet.gateway.call_rules import find_call_rule
 
 from .audiences import choose_for_control
 from .config import AlarmConfig

@@ -9,8 +9,8 @@ from typing import Any
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.names import get_gateway
 from edgewater.text.name_patterns import is_pattern, make_matcher
-from edgewater_server.gateway.call_rules import LOCAL
-from edgewater_server.mqtt_broker.command_topics import fill_command_topic
+from edgewater_server.brokers.mqtt_broker.command_topics import fill_command_topic
+from edgewater_server.fleet.gateway.call_rules import LOCAL
 
 from .config_types import AlarmRule, ControlValue, Receiver
 from .message_fields import format_topic

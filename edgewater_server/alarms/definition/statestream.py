@@ -14,7 +14,7 @@ from edgewater.protocol.names import sanitize_device_name
 from edgewater.status.notices import Notice
 from edgewater.text.name_patterns import make_matcher
 from lake.devices.selector import Selector
-from stream_jobs.mappings.definition.topic_patterns import NameTemplate
+from stream_jobs.ingest.mappings.definition.topic_patterns import NameTemplate
 
 _USUAL_BASES = ("statestream", "homeassistant")
 

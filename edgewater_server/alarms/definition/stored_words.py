@@ -22,7 +22,7 @@ from edgewater.settings.toml_file import TomlFile
 from .config_types import AlarmRule
 
 if TYPE_CHECKING:
-    from stream_jobs.mappings.definition.rules import Mapping, MappingRule
+    from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
 
 
 class StoredWord(NamedTuple):
@@ -38,7 +38,7 @@ def parse_valid_mappings(document: TomlFile, previous: Sequence[Mapping]) -> Seq
     """Return the file's valid mappings. After an error, the `previous` ones stay, as they do in the mapping service."""
     if "mappings" not in document.tables:
         return ()
-    from stream_jobs.mappings.definition.config import parse_document
+    from stream_jobs.ingest.mappings.definition.config import parse_document
 
     mappings: Sequence[Mapping] = ()
     with collect_errors() as errors:  # `check` and the mapping service report these errors.

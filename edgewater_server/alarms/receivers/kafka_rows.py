@@ -7,14 +7,14 @@ from typing import Any
 from edgewater.errors import StopError
 from edgewater.protocol.names import device_to_key
 from edgewater_server.alarms.definition.config_types import Receiver
-from stream_jobs.kafka_client.bulk_writes import (
+from stream_jobs.kafka.client.bulk_writes import (
     BulkWrite,
     Records,
     build_producer_configs,
     choose_partitions,
     close_producer,
 )
-from stream_jobs.kafka_client.kafka_python import kafka_errors
+from stream_jobs.kafka.client.kafka_python import kafka_errors
 
 from .failures import TIMEOUT_S, UnconfirmedError
 from .kafka import connect, describe_connection, describe_oversize, describe_write_error, format_topic

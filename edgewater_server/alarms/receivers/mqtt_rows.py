@@ -13,8 +13,8 @@ from edgewater.errors import StopError
 from edgewater.limits import KIB
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.definition.message_fields import format_topic
-from stream_jobs.mqtt_client.packets import PacketBuffer, encode_qos1_publish
-from stream_jobs.mqtt_client.paho_client import parse_puback_reason
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer, encode_qos1_publish
+from stream_jobs.ingest.mqtt_client.paho_client import parse_puback_reason
 
 from .failures import TIMEOUT_S, UnconfirmedError
 from .mqtt import CONTENT_REFUSALS, PACKET_TOO_LARGE, Connection, connect, describe_refusal

@@ -5,8 +5,8 @@ from pathlib import Path
 from edgewater.errors import StopError
 from edgewater_server.alarms.definition.config_types import ProjectPaths
 from edgewater_server.stack_files.configuration import StackConfig
-from stream_jobs.kafka_connection import KafkaConnection, load_log_connection
-from stream_jobs.log_address import find_log_address
+from stream_jobs.kafka.connection import KafkaConnection, load_log_connection
+from stream_jobs.kafka.log_address import find_log_address
 
 
 def find_project_log(project: ProjectPaths) -> KafkaConnection:

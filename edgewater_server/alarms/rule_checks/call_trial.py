@@ -20,7 +20,7 @@ from edgewater_server.alarms.calls.attempt import RunCheck, connect_to_gateway, 
 from edgewater_server.alarms.definition.call_receiver import CallReceiver
 from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.controls import Control
-from edgewater_server.gateway.call_rules import CallRule, find_call_rule
+from edgewater_server.fleet.gateway.call_rules import CallRule, find_call_rule
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.registry import ALL_DEVICES, read_registry
 from lake.stores.location import locate_lake

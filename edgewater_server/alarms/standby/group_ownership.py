@@ -29,8 +29,8 @@ from edgewater.protocol.topics import LOG_SHARDS
 from stream_jobs.cluster.hosts import FIRST_HOST, get_host_name, qualify_name
 from stream_jobs.failover import LinkReport, LinkWatchdog, decode_report, select_able_members
 from stream_jobs.group_lake import GroupLake, OtherLakeError, find_refusals
-from stream_jobs.kafka_client import ALARMS_GROUP, Assignor, GroupMembership, MemberSettings
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import ALARMS_GROUP, Assignor, GroupMembership, MemberSettings
+from stream_jobs.kafka.connection import KafkaConnection
 
 from .links import AlarmLinks
 from .ownership import Role

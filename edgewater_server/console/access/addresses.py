@@ -5,8 +5,8 @@ import socket
 from pathlib import Path
 
 from edgewater.system.network.listen_addresses import client_host
-from edgewater_server.ca.machine_addresses import machine_addresses
-from edgewater_server.console_users import NO_USERS_LEFT, has_had_users, has_users
+from edgewater_server.console.users import NO_USERS_LEFT, has_had_users, has_users
+from edgewater_server.fleet.ca.machine_addresses import machine_addresses
 from edgewater_server.stack_files.data_directory import DIRECTORY_DEFAULT
 
 from .proxy import PublicUrl

@@ -35,10 +35,10 @@ import msgspec
 from edgewater.errors import EdgewaterError, RejectError, RetryError
 from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
-from edgewater_server.ca.rate_limit import FailureRateLimiter
 from edgewater_server.console.asgi_types import App, Message, Receive, Send
 from edgewater_server.console.json_response import send_json
-from edgewater_server.console_users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, Role, verify_password
+from edgewater_server.console.users import NO_USERS_LEFT, ConsoleUser, ConsoleUsers, Role, verify_password
+from edgewater_server.fleet.ca.rate_limit import FailureRateLimiter
 
 from .audit import AuditLog
 from .proxy import ProxyConfig, looks_forwarded

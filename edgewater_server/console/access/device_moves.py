@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from edgewater.errors import RejectError, StopError
 from edgewater.protocol.names import get_gateway
-from edgewater_server.console_users import read_users
+from edgewater_server.console.users import read_users
 from edgewater_server.status.reader import open_stack_lake
 from lake.devices.registry import (
     ALL_DEVICES,

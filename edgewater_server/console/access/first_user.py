@@ -12,7 +12,7 @@ from edgewater.errors import RejectError, SettingsError
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.container import is_container
 from edgewater.tls.identity_files import replace_file
-from edgewater_server.console_users import FILE, FIRST_PASSWORD_FILE, FIRST_USER, set_password
+from edgewater_server.console.users import FILE, FIRST_PASSWORD_FILE, FIRST_USER, set_password
 from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 from .addresses import format_password_command

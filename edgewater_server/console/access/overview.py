@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from edgewater.protocol.names import label_device
+from edgewater_server.console.device_list import ListedDevice
 from edgewater_server.console.monitoring.delays import NOT_RUNNING, Delay
 from edgewater_server.console.monitoring.overview import ALARMS_SHOWN, EmptyOverview, Overview, OverviewProblem
-from edgewater_server.device_list import ListedDevice
 
 PROBLEMS_SHOWN = 20
 _ALARM_FIELDS = ("alarm", "rule", "severity", "device", "text")

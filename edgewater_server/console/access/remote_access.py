@@ -15,10 +15,10 @@ from pathlib import Path
 from edgewater.tls.certificate_names import CONSOLE_SERVICE
 from edgewater.tls.enrollment_messages import parse_ca_url
 from edgewater.tls.identity import read_certificate_info, server_context
-from edgewater_server.ca.authority import validate_hosts
-from edgewater_server.ca.local_certificates import CertificateFolders
-from edgewater_server.ca.machine_addresses import machine_names
-from edgewater_server.ca.stack_ca import open_stack_ca
+from edgewater_server.fleet.ca.authority import validate_hosts
+from edgewater_server.fleet.ca.local_certificates import CertificateFolders
+from edgewater_server.fleet.ca.machine_addresses import machine_names
+from edgewater_server.fleet.ca.stack_ca import open_stack_ca
 
 from .addresses import list_reachable_addresses
 from .security_middleware import LOOPBACK_NAMES

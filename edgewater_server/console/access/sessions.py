@@ -23,7 +23,7 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 from edgewater.system.files.atomic_files import Sync, open_replacement
 from edgewater.system.files.durable_folders import sync_folder
-from edgewater_server.console_users import ConsoleUser
+from edgewater_server.console.users import ConsoleUser
 
 FOLDER = "console-sessions"
 """It has a file for each port, because several consoles may serve one stack, each with cookies of its own."""

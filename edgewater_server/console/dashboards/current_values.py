@@ -10,7 +10,7 @@ from edgewater_server.alarms.tracking.mutes import Mutes
 from edgewater_server.alarms.tracking.table import ALARMS
 from edgewater_server.console.access.alarms import restrict_alarms
 from edgewater_server.console.device_data.device_history import finite_or_none
-from edgewater_server.network_sql import MEMORY_BYTES
+from edgewater_server.console.network_sql import MEMORY_BYTES
 from lake.derived.hours import HOURS_INPUTS, select_hours
 from lake.query.caches.result_cache import query_if_changed
 from lake.query.engine import QueryLimits

@@ -21,8 +21,8 @@ from edgewater.protocol.sibling_columns import find_siblings
 from edgewater.protocol.streams import UNSET_CLOCK
 from edgewater.text.suggestions import find_closest_name
 from edgewater_server.console.device_data.stream_columns import POSITION_COLUMNS
+from edgewater_server.console.network_sql import MEMORY_BYTES
 from edgewater_server.console.reading_kinds.periods import format_time
-from edgewater_server.network_sql import MEMORY_BYTES
 from lake.query.engine import QueryLimits
 from lake.query.errors import QueryTimeoutError
 from lake.snapshots.internal_snapshot import InternalSnapshot

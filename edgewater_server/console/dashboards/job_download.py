@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from edgewater.errors import RejectError
-from edgewater_server.network_sql import MEMORY_BYTES, TIMEOUT_S
+from edgewater_server.console.network_sql import MEMORY_BYTES, TIMEOUT_S
 from lake.devices.selector import ALL
 from lake.query.engine import QueryLimits
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -27,6 +27,7 @@ from edgewater_server.console.device_data.device_history import (
     round_range,
 )
 from edgewater_server.console.monitoring.delays import Delay
+from edgewater_server.console.network_sql import MEMORY_BYTES
 from edgewater_server.console.reading_kinds.alarm_states import query_alarm_states
 from edgewater_server.console.reading_kinds.counters import choose_bar_width
 from edgewater_server.console.reading_kinds.macro_input import CONTEXT_S, Series
@@ -34,7 +35,6 @@ from edgewater_server.console.reading_kinds.periods import Period
 from edgewater_server.console.reading_kinds.state_lines import query_state_lines
 from edgewater_server.console.reading_kinds.states import query_states
 from edgewater_server.console.sql.query_api import BATCH_ROWS, preview_result
-from edgewater_server.network_sql import MEMORY_BYTES
 from lake.devices.reading_settings import ReadingKind
 from lake.devices.selector import ALL, Selector
 from lake.names.checker import looks_like_pattern

@@ -17,7 +17,7 @@ from typing import NamedTuple, NotRequired, TypedDict
 
 from edgewater.errors import EdgewaterError, RejectError, quote_value
 from edgewater.protocol.names import decode_device_name
-from edgewater_server.device_list import ListedDevice, device_list
+from edgewater_server.console.device_list import ListedDevice, device_list
 from edgewater_server.status.device_stats import collect_all_devices
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report

@@ -15,11 +15,11 @@ from edgewater_server.console.dashboards.document import LINES_MAX
 from edgewater_server.console.dashboards.fleet import Fleet
 from edgewater_server.console.dashboards.selection import Selection
 from edgewater_server.console.device_data.device_history import POINTS_MAX, choose_step, query_series, round_range
+from edgewater_server.console.device_list import ListedDevice
 from edgewater_server.console.query_params import get_number_param
 from edgewater_server.console.reading_kinds.macro_input import Reading, Series
 from edgewater_server.console.reading_kinds.periods import Period
 from edgewater_server.console.reading_kinds.state_lines import query_state_lines
-from edgewater_server.device_list import ListedDevice
 from lake.devices.reading_settings import ReadingKind, get_reading_kind, get_reading_setting
 from lake.devices.registry import make_metadata_lookup, read_registry
 from lake.devices.selector import Selector

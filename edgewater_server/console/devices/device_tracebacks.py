@@ -9,10 +9,10 @@ from typing import Any
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.protocol.call_messages import TRACEBACKS_QUERY
 from edgewater.protocol.names import check_device
-from edgewater_server.controller.client import IDENTITIES, find_console_client
-from edgewater_server.controller.log_relay import fetch_device_log
-from edgewater_server.gateway.client import find_gateway_url
-from edgewater_server.gateway.tracebacks import DeviceTraceback, parse_tracebacks
+from edgewater_server.fleet.controller.client import IDENTITIES, find_console_client
+from edgewater_server.fleet.controller.log_relay import fetch_device_log
+from edgewater_server.fleet.gateway.client import find_gateway_url
+from edgewater_server.fleet.gateway.tracebacks import DeviceTraceback, parse_tracebacks
 
 
 def fetch_tracebacks(directory: Path, device: str) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from edgewater_server.console.dashboards.view import parse_view
 from edgewater_server.console.device_data.device_history import explain_expired_range, round_range
 from edgewater_server.console.device_data.stored_devices import list_devices_with_readings
 from edgewater_server.console.device_data.stream_columns import list_streams
+from edgewater_server.console.network_sql import TIMEOUT_S
 from edgewater_server.console.sql.download_file import (
     CSV_MEDIA_TYPE,
     Download,
@@ -37,7 +38,6 @@ from edgewater_server.console.sql.download_file import (
 )
 from edgewater_server.console.sql.excel_download import MEDIA_TYPE, query_to_excel
 from edgewater_server.console.sql.query_api import SQL_CHARACTERS_MAX, query_to_csv
-from edgewater_server.network_sql import TIMEOUT_S
 from lake.devices.selector import Selector
 from lake.query.errors import QueryTimeoutError
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -21,7 +21,7 @@ from edgewater.errors import LimitError, RejectError
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from edgewater_server.device_list import ListedDevice
+    from edgewater_server.console.device_list import ListedDevice
     from lake.snapshots.internal_snapshot import InternalSnapshot
 
     from .overview import Overview

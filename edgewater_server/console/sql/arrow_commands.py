@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from edgewater.errors import EdgewaterError, LimitError
 from edgewater.system.time_zones import check_timezone
-from edgewater_server import network_sql
+from edgewater_server.console import network_sql
 from lake.commits import Commits
 from lake.handle import Lake
 from lake.planner.expiry_notes import add_note, explain_expired

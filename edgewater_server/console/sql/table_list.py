@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from edgewater_server.network_sql import MEMORY_BYTES, TIMEOUT_S
+from edgewater_server.console.network_sql import MEMORY_BYTES, TIMEOUT_S
 from lake.query.limits import QueryLimits
 from lake.query.syntax.sql_parser import list_reserved_words
 from lake.snapshots.internal_snapshot import InternalSnapshot

@@ -18,7 +18,7 @@ from edgewater_server.stack_files.configuration import StackConfig
 from edgewater_server.stack_files.data_directory import check_port
 from lake.stores.object_store_url import is_url
 from stream_jobs.cluster.hosts import Cluster
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.shared_status.settings import StatusSettings
 
 _USED_FOLDERS = {"ca": "a CA", "lake": "a lake", "log": "a log", JOURNAL_FOLDER: "a journal"}

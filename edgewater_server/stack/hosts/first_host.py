@@ -11,7 +11,7 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.settings.loading import load_settings
 from edgewater.system.network.listen_addresses import is_loopback
 from edgewater.system.processes.container import is_container
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack import console_service
 from edgewater_server.stack.boot_plan import BootPlan, is_systemd_service
 from edgewater_server.stack.controller_service import start_controller

@@ -1,7 +1,7 @@
 """The role of an `edgewater up` that joins a cluster, or has joined one.
 
 It has no CA, controller, console or agent. Its certificates, the sensors' passwords and the list of hosts come from the
-first host (see `edgewater_server/hosts/`).
+first host (see `edgewater_server/stack/hosts/`).
 
 Guarantees: the line is used only after every other check has passed. Later starts do not need the CA.
 """
@@ -16,7 +16,8 @@ from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
 from edgewater.status.services import HostSyncEntry
 from edgewater.system.network.listen_addresses import Address, is_loopback
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
+from edgewater_server.serving.supervisor import block_interrupts
 from edgewater_server.stack.boot_plan import BootPlan
 from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.gateway_service import start_gateway
@@ -27,7 +28,6 @@ from edgewater_server.stack.up_options import UpOptions
 from edgewater_server.stack.up_output import UpOutput
 from edgewater_server.stack_files.cluster_mappings import check_cluster_mappings
 from edgewater_server.stack_files.data_directory import SavedPorts
-from edgewater_server.supervisor import block_interrupts
 from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
 
 from .checks import (
@@ -41,7 +41,7 @@ from .checks import (
 from .role import BrokerPorts, RoleLines
 
 if TYPE_CHECKING:
-    from edgewater_server.hosts.host_sync import HostSync
+    from edgewater_server.stack.hosts.host_sync import HostSync
 
 _FIRST_FETCH_WAIT_S = 3.0
 
@@ -76,8 +76,8 @@ class FurtherHost:
         self._sync: HostSync | None = None
 
     def prepare(self, saved_ports: SavedPorts) -> BrokerPorts:
-        from edgewater_server.hosts.host_sync import HostSync
-        from edgewater_server.hosts.joining import has_used_line
+        from edgewater_server.stack.hosts.host_sync import HostSync
+        from edgewater_server.stack.hosts.joining import has_used_line
 
         directory = self._options.directory
         self._is_joining = bool(self._options.join) and not has_used_line(directory, self._options.join)
@@ -149,7 +149,7 @@ class FurtherHost:
         return ports
 
     def _join(self) -> None:
-        from edgewater_server.hosts.joining import join_cluster
+        from edgewater_server.stack.hosts.joining import join_cluster
         from lake.transaction_log.identity import open_storage, read_identity
 
         storage = open_storage(self._stack.lake)
@@ -172,7 +172,7 @@ class FurtherHost:
         """Do nothing, because the console's users are a file on the first host."""
 
     def list_broker_options(self) -> Sequence[str]:
-        from edgewater_server.hosts.host_sync import list_broker_options
+        from edgewater_server.stack.hosts.host_sync import list_broker_options
 
         return list_broker_options(self._options.directory)
 

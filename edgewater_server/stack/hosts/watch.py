@@ -13,7 +13,7 @@ from edgewater_server.stack.event_labels import WARNING
 from edgewater_server.stack.stack import Stack
 from stream_jobs.cluster.generation import is_replaced
 from stream_jobs.cluster.hosts import FIRST_HOST, read_cluster, read_host_name
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER, list_journals
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER, list_journals
 
 DRAIN_TIMEOUT_S = 15.0
 _DRAIN_POLL_S = 0.2
@@ -123,7 +123,7 @@ class ClusterWatch:
 
     def _count_journaled(self) -> dict[str, int]:
         """Return the number of messages by mapping, without the empty journals."""
-        from edgewater_server.mqtt_broker.journal import read_journal  # It loads asyncio.
+        from edgewater_server.brokers.mqtt_broker.journal import read_journal  # It loads asyncio.
 
         paths = list_journals(self._stack.directory / JOURNAL_FOLDER)
         return {path.stem: count for path in paths if (count := len(read_journal(path).records))}

@@ -77,7 +77,7 @@ def _is_device_name(path: Path) -> bool:
 
 
 def _is_password_file(path: Path) -> bool:
-    from edgewater_server.password_files import read_password_file
+    from edgewater_server.serving.password_files import read_password_file
 
     try:
         # Each line ends with a hash in padded Base64.

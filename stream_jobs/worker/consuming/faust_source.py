@@ -48,8 +48,8 @@ from edgewater.protocol.topics import LOG_BATCHES
 from lake.snapshots.progress import SLOTS
 from stream_jobs.cluster.hosts import qualify_name
 from stream_jobs.group_lake import GroupLake, OtherLakeError
-from stream_jobs.kafka_client import get_consumer_group
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import get_consumer_group
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.settings import WorkerSettings
 

@@ -7,19 +7,19 @@ from edgewater.errors import RetryError
 from stream_jobs.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
 
 def connect_to_log(settings: WorkerSettings) -> LogClient:
-    from stream_jobs.kafka_client import LogClient
+    from stream_jobs.kafka.client import LogClient
 
     return LogClient(settings.log_connection, timeout_s=settings.log_timeout_s)
 
 
 def check_group(settings: WorkerSettings, job_id: str) -> None:
     """Raise StopError if the worker may not join its job's consumer group. Faust would wait for that forever."""
-    from stream_jobs.kafka_client import get_consumer_group
-    from stream_jobs.kafka_client.access_check import AccessChecker
+    from stream_jobs.kafka.client import get_consumer_group
+    from stream_jobs.kafka.client.access_check import AccessChecker
 
     if settings.log_connection.has_security_settings:
         # An outage is no reason to stop, because Faust reconnects by itself.

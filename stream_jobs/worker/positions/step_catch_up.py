@@ -33,7 +33,7 @@ from stream_jobs.jobs.step_coverage import (
     decode_coverage,
     merge_omissions,
 )
-from stream_jobs.kafka_client import record_crc32
+from stream_jobs.kafka.client import record_crc32
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord, estimate_memory_bytes
 from stream_jobs.worker.rows.micro_batch_size import MicroBatchSize
 

@@ -5,9 +5,9 @@ import sqlite3
 from pathlib import Path
 
 from edgewater.protocol.deployments import TrialOptions
-from edgewater_server.controller import changes, views
-from edgewater_server.controller.api_types import ConfigRequest
-from edgewater_server.controller.store import DATABASE
+from edgewater_server.fleet.controller import changes, views
+from edgewater_server.fleet.controller.api_types import ConfigRequest
+from edgewater_server.fleet.controller.store import DATABASE
 from tests.support.fakes.controlled_fleet import NAME, ControlledFleet, build_release
 
 GOLDEN = Path(__file__).parent / "controller" / "v1.sql"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.kafka.jars import class_path
+from edgewater_server.brokers.kafka.jars import class_path
 from tests.support.compilers import JAVA_RELEASE
 from tests.support.required import requires
 from tests.support.wait import DEADLINE_S

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.log_server.codec import SUPPORTED
+from edgewater_server.brokers.log_server.codec import SUPPORTED
 from tests.support.wait import DEADLINE_S
 
 from .conftest import Log

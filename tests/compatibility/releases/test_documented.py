@@ -22,7 +22,7 @@ from edgewater.cli.dispatch import command_parser, top_parser
 from edgewater.cli.main import COMMANDS, main
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
-from edgewater_server.gateway.call_rules import read_call_rules
+from edgewater_server.fleet.gateway.call_rules import read_call_rules
 from tests.compatibility.releases.samples import releases_with, unpacked
 from tests.support import forked
 from tests.support.processes import Product, edgewater

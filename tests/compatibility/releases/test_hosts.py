@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from edgewater.errors import FencedError
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.host_list import list_hosts
-from edgewater_server.ca.host_messages import HOST_SERVICES, HostRetiredError, SyncRequest
-from edgewater_server.ca.host_service import sync_host
-from edgewater_server.hosts import host_files
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.host_list import list_hosts
+from edgewater_server.fleet.ca.host_messages import HOST_SERVICES, HostRetiredError, SyncRequest
+from edgewater_server.fleet.ca.host_service import sync_host
+from edgewater_server.stack.hosts import host_files
 from lake.commits import open_commits
 from lake.snapshots.progress import ProgressStore
 from stream_jobs.cluster.digests import compute_digest, decode_digests, describe_difference

@@ -15,7 +15,7 @@ import pytest
 
 from edge_agent.cli.console_preview import build_preview
 from edgewater.file_formats import FileOptions, Question
-from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
+from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.data.level_files import run
 from tests.support.fakes.import_harness import MemoryImportHarness
 from tests.support.fakes.replay_harness import Site
@@ -28,7 +28,7 @@ IMPORT_ALL = """
 import sys
 from pathlib import Path
 import edgewater.file_formats.reading.code_page_detection
-from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
+from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.fakes.import_harness import MemoryImportHarness
 from tests.support.fakes.replay_harness import Site
 

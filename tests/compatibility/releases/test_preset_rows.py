@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 
-from stream_jobs.mappings.definition.presets import PRESETS
+from stream_jobs.ingest.mappings.definition.presets import PRESETS
 from tests.compatibility.releases.site_rows import decode_site
 from tests.compatibility.releases.write_preset_rows import decode_rows
 from tests.support.services.released import released_environment, released_program

@@ -8,7 +8,7 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.protocol.time_units import datetime_to_us
 from edgewater.system.clock import ManualClock
-from edgewater_server.log_server.retention_clock import RetentionClock
+from edgewater_server.brokers.log_server.retention_clock import RetentionClock
 from lake.commits import open_commits
 from lake.damage.reports import read_reports
 from lake.tables.file_checksums import WRONG_CHECKSUM

@@ -23,8 +23,8 @@ from edgewater.protocol.wire import batch_body, decode_header
 from edgewater.system.clock import ManualClock
 from edgewater.tls.enrollment_messages import ReadmitRequest, authorities_digest, build_readmission_statement
 from edgewater.tls.identity import client_context, read_certificate_info, server_context
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.readmission import readmit
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.readmission import readmit
 from lake.maintenance.scheduler import Maintenance
 from lake.user_transactions.new_lake import open_worker_lake
 from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from edgewater.protocol.batch_to_rows import decode_rows
-from stream_jobs.mappings.outbox.files import OutboxFiles
-from stream_jobs.mappings.outbox.records import merge_chain
+from stream_jobs.ingest.mappings.outbox.files import OutboxFiles
+from stream_jobs.ingest.mappings.outbox.records import merge_chain
 from tests.compatibility.releases.release_commands import query, running, wait_for_rows
 from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_unattended_sample import (

@@ -19,9 +19,6 @@ from pathlib import Path
 from unittest import mock
 
 import msgspec
-
-from edge_agent.enrollment.client import enroll
-from edgewater.system.shared_files import last_good_files
 from edgewater_server.ca.authority import CertificateAuthority
 from edgewater_server.ca.given_hosts import record_given_host
 from edgewater_server.ca.host_list import publish_hosts
@@ -33,6 +30,9 @@ from edgewater_server.ca.stack_ca import open_stack_ca
 from edgewater_server.hosts import host_files
 from edgewater_server.hosts.ca_client import ask_ca
 from edgewater_server.hosts.joining import join_cluster
+
+from edge_agent.enrollment.client import enroll
+from edgewater.system.shared_files import last_good_files
 from edgewater_server.stack.hosts.project_follower import compute_project_digests
 from edgewater_server.stack.settings_file import read_settings
 from edgewater_server.stack.watched_files import Program, read_program

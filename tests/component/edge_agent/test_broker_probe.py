@@ -15,10 +15,10 @@ from edge_agent import broker_probe
 from edge_agent.broker_probe import could_connect_after_restart
 from edge_agent.install.doctor_probes import _probe_mqtt_session
 from edge_agent.settings import AgentSettings
-from edgewater_server.doctor.mqtt_probe import probe_broker
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from edgewater_server.mqtt_broker.broker import EmbeddedBroker
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
+from edgewater_server.operations.doctor.mqtt_probe import probe_broker
 from tests.support.data.certificates import Authority
 
 

@@ -51,7 +51,7 @@ def test_user_files_with_package_names_do_not_conflict_unless_both_are_imported(
     [
         ("lake", "edgewater.open", "devices"),
         ("edge_agent", "edgewater.every", "spool_file"),
-        ("stream_jobs", "edgewater.Job", "log_address"),
+        ("stream_jobs", "edgewater.Job", "failover"),
     ],
 )
 def test_unused_file_with_package_name_breaks_neither_submodule_imports_nor_hasattr(

@@ -17,19 +17,19 @@ from edgewater.errors import DecodeError
 from edgewater.protocol.sibling_columns import OddCell
 from edgewater.protocol.wire import decode_columns, decode_header
 from edgewater.system.clock import ManualClock
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.decoding.column_values import name_sibling
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.ingest.mappings.decoding.reading_collector import READINGS_MAX
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.kafka_source import reader as kafka_reader
+from stream_jobs.ingest.mappings.liveness.sent_readings import SentReadings
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.writing import batch_rows
+from stream_jobs.ingest.mappings.writing.collector import BatchCollector, BatchNumbering
+from stream_jobs.ingest.mappings.writing.mapped_batch import PendingMessage
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.decoding.column_values import name_sibling
-from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.decoding.reading_collector import READINGS_MAX
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.kafka_source import reader as kafka_reader
-from stream_jobs.mappings.liveness.sent_readings import SentReadings
-from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.writing import batch_rows
-from stream_jobs.mappings.writing.collector import BatchCollector, BatchNumbering
-from stream_jobs.mappings.writing.mapped_batch import PendingMessage
 from tests.faults.fuzz.known import MAPPINGS
 
 NAMES = st.sampled_from(["a", "b", "x", "y", "t", "id", "state", "Time", "last_seen", "", "ü", "\ud800", "x.y"])

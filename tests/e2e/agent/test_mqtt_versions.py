@@ -20,10 +20,10 @@ from edge_agent.uplink.mqtt_connection import (
 )
 from edgewater.protocol.topics import ack_topic, batch_topic
 from edgewater.tls.server_check import create_anonymous_context
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from stream_jobs.mqtt_client.connection import MqttConnection
-from stream_jobs.mqtt_client.packets import Publish, PublishRun
-from stream_jobs.mqtt_client.persistent_session import PersistentConnection
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from stream_jobs.ingest.mqtt_client.connection import MqttConnection
+from stream_jobs.ingest.mqtt_client.packets import Publish, PublishRun
+from stream_jobs.ingest.mqtt_client.persistent_session import PersistentConnection
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient

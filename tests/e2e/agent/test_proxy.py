@@ -17,7 +17,7 @@ from edge_agent.install.paths import user_layout
 from edgewater.status.status_file import read_status
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE, KEY, replace_file
-from edgewater_server.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.authority import CertificateAuthority
 from tests.support.ports import free_port
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires

@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.errors import EdgewaterError
 from edgewater_server.alarms.definition.config_types import Receiver
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaConsumer
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaConsumer
 from tests.support.data.certificates import Authority
 from tests.support.pages import blocks_of
 from tests.support.ports import free_port

@@ -17,8 +17,8 @@ from edgewater_server.alarms.standby.ownership import Role
 from lake.commits import open_commits
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake, OtherLakeError
-from stream_jobs.kafka_client import ensure_topics
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import ensure_topics
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.shared_status.stack_id import STACK_ID_VARIABLE
 from tests.support.faults.link_proxy import LinkProxy
 from tests.support.forked import run

@@ -9,9 +9,9 @@ import pytest
 import lake
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.backup.folder import backups_in
-from edgewater_server.console_users import read_users, set_password
-from edgewater_server.demo.verify import LedgerComparison, compare_with_ledgers
+from edgewater_server.console.users import read_users, set_password
+from edgewater_server.operations.backup.folder import backups_in
+from edgewater_server.operations.demo.verify import LedgerComparison, compare_with_ledgers
 from lake.commits import open_commits
 from tests.support.data.data_files import list_data_files
 from tests.support.data.lake_rows import landed_rows, readings

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.backup.folder import backups_in
+from edgewater_server.operations.backup.folder import backups_in
 from tests.support.services.ledger_plant import LedgerPlant
 from tests.support.services.servers import EmbeddedLog
 

@@ -14,10 +14,10 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter, partition
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, batch_topic
 from edgewater.protocol.wire import GapReason, Kind
-from stream_jobs.bridge.rounds import FLEET_DEVICES
 from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.ingest.bridge.rounds import FLEET_DEVICES
+from stream_jobs.kafka.client import LogClient
 from tests.support.cases import extended_except
 from tests.support.fakes.bridge_device import ScriptedDevice
 from tests.support.processes import Product, edgewater

@@ -14,7 +14,7 @@ from kafka.admin import KafkaAdminClient
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS
 from stream_jobs.jobs.default_job import DEFAULT_JOB
-from stream_jobs.kafka_client import LogClient, get_consumer_group
+from stream_jobs.kafka.client import LogClient, get_consumer_group
 from stream_jobs.shard_sets import parse_shards
 from tests.support.cases import extended_except
 from tests.support.forked import run

@@ -19,7 +19,7 @@ from edgewater.protocol.deployments import NONCE_BYTES, Report, encode, reported
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.protocol.releases import Platform
 from edgewater.protocol.sharding import shard_of
-from edgewater_server.gateway.device_client import FRESH_S
+from edgewater_server.fleet.gateway.device_client import FRESH_S
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, FIRST_HOST, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.shard_sets import parse_shards
 from tests.support.data.certificates import Authority

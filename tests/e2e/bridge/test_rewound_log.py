@@ -15,7 +15,7 @@ import lake
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import encode_close
-from stream_jobs.kafka_client import LogProducer
+from stream_jobs.kafka.client import LogProducer
 from tests.support.processes import Product
 from tests.support.services.servers import EmbeddedLog, embedded_services
 from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain

@@ -11,7 +11,7 @@ import pytest
 from edgewater.protocol.call_messages import BODY_BYTES_MAX
 from edgewater.status.status_file import read_status
 from edgewater.tls.identity import client_context
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
 from tests.support.data.certificates import Authority
 from tests.support.fakes.called_fleet import gateway, port_of
 from tests.support.forked import run

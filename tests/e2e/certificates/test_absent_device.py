@@ -8,8 +8,8 @@ import pytest
 
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import RENEWAL
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.x509 import derive_public_key, generate_key
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.x509 import derive_public_key, generate_key
 from tests.support.fakes.identities import DAY_S, write_identity
 from tests.support.processes import Product, edgewater
 from tests.support.services.fleet import fleet_under_up

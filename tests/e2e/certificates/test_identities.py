@@ -13,7 +13,7 @@ from edge_agent.enrollment.client import enroll, renew
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.tls.identity import client_context, read_certificate_info
-from edgewater_server.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
+from edgewater_server.brokers.mqtt_broker.mosquitto_config import MosquittoSettings, render_mosquitto_config
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.ports import free_port, listens
 from tests.support.processes import Product, edgewater

@@ -9,8 +9,8 @@ import pytest
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.tls.identity import client_context
-from stream_jobs.kafka_client import LogClient, LogProducer
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import LogClient, LogProducer
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.support.data.certificates import Authority
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto

@@ -11,8 +11,8 @@ import pytest
 from edgewater.errors import RetryError
 from edgewater.tls.identity import client_context
 from edgewater.tls.sockets import start_tls
-from stream_jobs.kafka_client import LogClient
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import LogClient
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.support.data.certificates import Authority
 from tests.support.mistakes import mistake
 from tests.support.processes import Product

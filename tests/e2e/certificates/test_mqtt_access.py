@@ -14,9 +14,9 @@ import pytest
 
 from edgewater.protocol.topics import ack_topic, batch_topic, hello_topic, report_topic
 from edgewater.tls.identity import client_context
-from edgewater_server.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
-from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules, parse_grants
+from edgewater_server.brokers.mqtt_broker.sensor_acl import sensor_rules
+from edgewater_server.fleet.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port, listens
 from tests.support.required import requires

@@ -10,7 +10,7 @@ import pytest
 from edge_agent.connection_factory import AgentConnectionFactory
 from edge_agent.settings import AgentSettings
 from edge_agent.uplink.mqtt_connection import Connected, ConnectionEvent, Disconnected
-from edgewater_server.ca.sensor_passwords import add_sensor, remove_sensor
+from edgewater_server.fleet.ca.sensor_passwords import add_sensor, remove_sensor
 from tests.support.fakes.identities import DAY_S, TestedAuthority
 from tests.support.ports import free_port
 from tests.support.services.mqtt_client import MqttClient

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import lake
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.support.processes import edgewater_console
 from tests.support.required import requires
 from tests.support.services.browser import Browser

@@ -6,10 +6,10 @@ from datetime import datetime
 import pytest
 
 from edgewater.status.services import AlarmsStatus
-from edgewater_server import password_files
 from edgewater_server.alarms.tracking.table import acknowledge_alarm, mute_alarm, set_note
 from edgewater_server.console.access.auth import Authenticator
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from tests.component.edgewater_server.alarms.delivery.test_delivery_queue import send
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
 from tests.e2e.console.plant import register

@@ -7,7 +7,7 @@ import pytest
 from edgewater.errors import RejectError
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.devices import chart_lines
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_customers import PASSWORD, select_option, sign_in
 from tests.e2e.console.test_console_dashboards import LAPTOP, PHONE, choose, list_texts

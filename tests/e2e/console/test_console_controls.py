@@ -3,9 +3,9 @@
 import time
 
 from edgewater.status.services import AlarmsStatus
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from tests.e2e.console.plant import write_points
 from tests.e2e.console.test_console_customers import PASSWORD, sign_in
 from tests.e2e.console.test_console_dashboards import PHONE, call, choose, open_editor

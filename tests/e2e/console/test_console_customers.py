@@ -16,7 +16,7 @@ from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.commits import open_commits
 from lake.devices.registry import read_registry
 from lake.tables.aggregate import partials_from

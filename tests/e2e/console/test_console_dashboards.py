@@ -12,8 +12,8 @@ import pyarrow as pa
 import pytest
 
 import lake
-from edgewater_server import console_users as users
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
+from edgewater_server.console import users
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.dashboards import pacing
 from edgewater_server.console.pages import ConsolePages

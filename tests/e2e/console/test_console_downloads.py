@@ -8,10 +8,10 @@ import pyarrow as pa
 import pytest
 from python_calamine import CalamineWorkbook
 
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.sql import excel_download
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from tests.e2e.console.test_console_customers import PASSWORD, select_option, sign_in, write_heat_pumps

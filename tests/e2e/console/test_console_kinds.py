@@ -2,7 +2,7 @@
 
 import pytest
 
-from edgewater_server import console_users as users
+from edgewater_server.console import users
 from edgewater_server.console.access.auth import Authenticator
 from tests.e2e.console.plant import register, write_points
 from tests.e2e.console.test_console_dashboards import LAPTOP, choose, create, list_texts, open_dashboard, save

@@ -9,11 +9,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pyarrow as pa
 import pytest
 
-from edgewater_server import password_files
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.map_tiles import parse_map_tiles
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from edgewater_server.stack_files.console_settings import ConsoleSettings
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job

@@ -17,7 +17,7 @@ import lake
 from edgewater.errors import RejectError, RetryError, StopError
 from edgewater_server.console.access.auth import FAILURES_MAX
 from edgewater_server.console.access.remote_access import RemoteAccess
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.e2e.console.plant import write_points
 from tests.e2e.console.test_console_states import click, wait_for_text
 from tests.support.fakes.fake_stack import FakeStack

@@ -13,7 +13,7 @@ from edgewater.status.jobs import WorkerStatus
 from edgewater.status.services import AlarmsStatus
 from edgewater.system.clock import SystemClock
 from edgewater_server.console.device_data import device_list
-from edgewater_server.controller.api_types import RolloutStatus
+from edgewater_server.fleet.controller.api_types import RolloutStatus
 from lake.commits import open_commits
 from lake.tables.schema import DEAD_LETTERS
 from stream_jobs.engine.registration import register_job

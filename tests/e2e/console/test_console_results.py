@@ -11,7 +11,7 @@ import pytest
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.dashboards import pacing
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from tests.e2e.console.plant import register, write_points

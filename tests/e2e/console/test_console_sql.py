@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 import pytest
 
 from edgewater_server.console.access.auth import Authenticator
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
 from tests.e2e.console.plant import write_points
 from tests.e2e.console.test_console_dashboards import LAPTOP, MARKUP, PHONE, choose, list_texts
 from tests.e2e.console.test_console_states import click, wait_for_text

@@ -15,10 +15,10 @@ from edgewater import Job
 from edgewater.errors import RejectError, RetryError
 from edgewater.settings.unmatched_names import UnmatchedName
 from edgewater.system.clock import SystemClock
-from edgewater_server import console_users as users
+from edgewater_server.console import users
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.device_data.device_list import DeviceListCache
-from edgewater_server.controller.api_types import RolloutStatus
+from edgewater_server.fleet.controller.api_types import RolloutStatus
 from edgewater_server.status import reader
 from edgewater_server.status.disk_space import DiskSpace
 from lake.commits import open_commits

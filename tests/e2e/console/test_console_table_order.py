@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 import pyarrow as pa
 import pytest
 
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from tests.e2e.console.plant import register

@@ -9,12 +9,12 @@ import pytest
 
 import lake
 from edgewater.status.services import ConsoleStatus
-from edgewater_server.console_users import FILE as USERS_FILE
-from edgewater_server.console_users import set_password
-from edgewater_server.doctor import tls_probe
+from edgewater_server.console.users import FILE as USERS_FILE
+from edgewater_server.console.users import set_password
+from edgewater_server.operations.doctor import tls_probe
+from edgewater_server.serving.supervisor import Service, Supervisor
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack_files.data_directory import find_free_ports
-from edgewater_server.supervisor import Service, Supervisor
 from tests.e2e.console.plant import write_points
 from tests.support.services.http import HttpCaller, call
 from tests.support.wait import DEADLINE_S, until

@@ -16,7 +16,7 @@ from contextlib import closing
 import pytest
 
 from edgewater.tls.identity import client_context
-from edgewater_server.demo.verify import ledger_rows
+from edgewater_server.operations.demo.verify import ledger_rows
 from tests.support.required import docker_compose_binary, requires
 from tests.support.services.compose_project import COMPOSE_FOLDER, ComposeProject, run_compose_project
 from tests.support.wait import DEADLINE_S, until

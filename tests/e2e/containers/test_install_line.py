@@ -20,7 +20,7 @@ from edgewater import every
 def boiler():
     return {"temperature": 71.5}
 """
-FIND_BOOTSTRAP = "from edgewater_server.ca import bootstrap; print(bootstrap.__file__)"
+FIND_BOOTSTRAP = "from edgewater_server.fleet.ca import bootstrap; print(bootstrap.__file__)"
 SUPPLY_CHANGED_BUNDLE = """
 import os, pathlib
 from importlib.metadata import version

@@ -12,8 +12,8 @@ import pytest
 
 from edgewater.errors import RejectError, RetryError
 from edgewater.protocol import deployments as protocol
-from edgewater_server.controller.api_types import ConfigRequest
-from edgewater_server.controller.client import ControllerClient, find_console_client, find_controller
+from edgewater_server.fleet.controller.api_types import ConfigRequest
+from edgewater_server.fleet.controller.client import ControllerClient, find_console_client, find_controller
 from tests.support.ports import free_port
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.services.running_stack import RunningStack

@@ -17,7 +17,7 @@ from edgewater.limits import KIB
 from edgewater.protocol.deployments import DESIRED_TOPIC_PREFIX, SignedState, decode_from_controller
 from edgewater.status import status_file
 from edgewater.tls.identity import client_context
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.identities import TestedAuthority
 from tests.support.faults.link_proxy import LinkProxy

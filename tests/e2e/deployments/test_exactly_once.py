@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from edgewater_server.controller.api_types import ConfigRequest
+from edgewater_server.fleet.controller.api_types import ConfigRequest
 from tests.support.services.fleet import Fleet, fleet_on_mosquitto
 from tests.support.wait import DEADLINE_S
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.backup.folder import backups_in
+from edgewater_server.operations.backup.folder import backups_in
 from edgewater_server.stack_files.manifest import read_manifest
 from tests.support.forked import run
 from tests.support.processes import edgewater

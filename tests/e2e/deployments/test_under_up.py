@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from edgewater.protocol import deployments as protocol
-from edgewater_server.controller.api_types import ConfigRequest
+from edgewater_server.fleet.controller.api_types import ConfigRequest
 from tests.support.data.wheels import pack_installed_package
 from tests.support.processes import ROOT
 from tests.support.services.fleet import Fleet, fleet_under_up

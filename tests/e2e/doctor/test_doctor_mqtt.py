@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.text.doctor_findings import Finding
-from edgewater_server.doctor.mqtt_connection import check_mqtt
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.operations.doctor.mqtt_connection import check_mqtt
 from tests.e2e.agent.test_mqtt_versions import passwords
 from tests.support.data.certificates import Authority
 from tests.support.faults.limiting_proxy import LimitingProxy

@@ -11,10 +11,10 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from edgewater.settings.loading import load_settings
-from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.mqtt_broker.settings import MqttSettings
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import load_mappings
+from edgewater_server.brokers.log_server.settings import LogSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import load_mappings
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto

@@ -18,7 +18,7 @@ from edge_agent.spool.spool import read_ledger
 from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_header
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.replay_harness import Reading, columns_of, readings_of
 from tests.support.ports import free_port

@@ -15,7 +15,7 @@ from lake.snapshots.progress import SLOTS
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.group_lake import GroupLake
 from stream_jobs.hosting.step_group import StepGroup
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from stream_jobs.worker.settings import WorkerSettings
 from tests.support.services.worker_chain import SESSION_TIMEOUT_S, Chain
 from tests.support.wait import DEADLINE_S, until

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
-from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
+from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
 from tests.support.data.keyed_steps import FIRST, table_of
 from tests.support.processes import Product, edgewater
 from tests.support.required import requires

@@ -21,9 +21,9 @@ from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater_server.alarms.standby.group_ownership import GroupOwnership
 from edgewater_server.alarms.standby.ownership import Role
 from stream_jobs.checkpoints.parts import PartJoiner, split_checkpoint
-from stream_jobs.kafka_client import LogClient, LogProducer, MessageTooLargeError
-from stream_jobs.kafka_client.acls import KafkaAclRule, _to_kafka_acl
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import LogClient, LogProducer, MessageTooLargeError
+from stream_jobs.kafka.client.acls import KafkaAclRule, _to_kafka_acl
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.e2e.kafka.test_log_topics import changed
 from tests.e2e.mappings.test_mapping_kafka import CONFIG, TOPIC, Plant
 from tests.support.forked import run

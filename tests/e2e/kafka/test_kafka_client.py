@@ -16,7 +16,7 @@ from kafka.coordinator.base import BaseCoordinator
 from edgewater.errors import RetryError, StopError
 from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
-from stream_jobs.kafka_client import (
+from stream_jobs.kafka.client import (
     Assignor,
     GroupMembership,
     LogChangedError,
@@ -26,8 +26,8 @@ from stream_jobs.kafka_client import (
     ensure_topics,
     membership,
 )
-from stream_jobs.kafka_client.connecting import create_client
-from stream_jobs.kafka_client.kafka_python import RequestFailedError
+from stream_jobs.kafka.client.connecting import create_client
+from stream_jobs.kafka.client.kafka_python import RequestFailedError
 from tests.support.ports import free_port
 from tests.support.services.servers import EmbeddedLog, Kafka
 from tests.support.wait import DEADLINE_S, PATIENCE, until
@@ -148,7 +148,7 @@ def test_producer_splits_an_oversized_batch_and_fails_only_the_oversized_record(
 def test_backlogged_producer_holds_its_records_until_the_backlog_ends(
     bootstrap: str, client: LogClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("stream_jobs.kafka_client.producer._BACKLOG_LINGER_S", 10 * DEADLINE_S)
+    monkeypatch.setattr("stream_jobs.kafka.client.producer._BACKLOG_LINGER_S", 10 * DEADLINE_S)
     answers = []
     with (
         closing(LogProducer(bootstrap, linger_s=0.001, delivery_timeout_s=20 * DEADLINE_S)) as producer,

@@ -19,7 +19,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.limits import SHARDS
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_SHARDS, LOG_TABLES
 from stream_jobs.jobs.default_job import DEFAULT_JOB
-from stream_jobs.kafka_client import BRIDGE_GROUP, LogClient, ensure_topics, get_consumer_group
+from stream_jobs.kafka.client import BRIDGE_GROUP, LogClient, ensure_topics, get_consumer_group
 from tests.support.services.kafka_nodes import KafkaNodes, kafka_nodes
 from tests.support.services.shards_chain import PARTITIONS, ShardsChain
 from tests.support.wait import DEADLINE_S, until

@@ -20,9 +20,9 @@ from kafka.admin import (
 
 from edgewater.errors import StopError
 from edgewater.protocol.topics import LOG_BATCHES, LOG_CHECKPOINTS, LOG_TABLES
-from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
-from edgewater_server.kafka.server_properties import KafkaNode
-from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
+from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
+from edgewater_server.brokers.kafka.server_properties import KafkaNode
+from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.required import requires

@@ -11,7 +11,7 @@ from kafka.admin import KafkaAdminClient, NewTopic
 from kafka.errors import KafkaError
 
 from edgewater.status.status_file import read_status
-from edgewater_server.kafka import nodes
+from edgewater_server.brokers.kafka import nodes
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient

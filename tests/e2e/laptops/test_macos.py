@@ -19,7 +19,7 @@ import psutil
 import pytest
 
 import lake
-from edgewater_server.demo.verify import compare_with_ledgers
+from edgewater_server.operations.demo.verify import compare_with_ledgers
 from tests.support.laptops import create_mac_python
 from tests.support.wait import DEADLINE_S, until
 
@@ -157,7 +157,7 @@ def test_new_project_is_checked_reloaded_killed_and_resumed(mac, tmp_path) -> No
 PARENT = """
 import os, pathlib, signal
 from edge_agent.functions.starting.process_start import start_process
-from edgewater_server.supervisor import Service, Supervisor
+from edgewater_server.serving.supervisor import Service, Supervisor
 
 Supervisor(pathlib.Path("run")).start(Service("other-program", ["sleep", "3600"]))
 function, connection = start_process()

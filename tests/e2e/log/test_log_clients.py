@@ -13,10 +13,10 @@ from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTo
 from kafka.errors import KafkaError, MessageSizeTooLargeError, TopicAlreadyExistsError
 
 from edgewater.errors import RetryError
-from edgewater_server.log_server.client_violations import ViolationKind
-from stream_jobs.kafka_client import LogClient
-from stream_jobs.kafka_client.reachability import fetch_sasl_mechanisms
-from stream_jobs.kafka_connection import KafkaConnection
+from edgewater_server.brokers.log_server.client_violations import ViolationKind
+from stream_jobs.kafka.client import LogClient
+from stream_jobs.kafka.client.reachability import fetch_sasl_mechanisms
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.support.faults.breakable_plant import suspend
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until

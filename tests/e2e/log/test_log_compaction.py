@@ -11,7 +11,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka import errors as kafka_errors
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 
-from edgewater_server.log_server.segment import PREALLOCATE_BYTES
+from edgewater_server.brokers.log_server.segment import PREALLOCATE_BYTES
 from tests.support.services.log_server import LogServer
 from tests.support.wait import DEADLINE_S, until
 

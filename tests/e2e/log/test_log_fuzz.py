@@ -19,13 +19,13 @@ from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions, NewTo
 from kafka.protocol.consumer import JoinGroupRequest, JoinGroupResponse
 from kafka.protocol.producer import ProduceResponse
 
-from edgewater_server.log_server import codec
-from edgewater_server.log_server.codec import SUPPORTED
+from edgewater_server.brokers.log_server import codec
+from edgewater_server.brokers.log_server.codec import SUPPORTED
 from tests.support.services.group_members import GroupConsumer
 from tests.support.services.log_server import LogServer
 from tests.support.services.log_wire import Wire, fetch, frame, hello, produce, rss_bytes
 from tests.support.wait import DEADLINE_S, PATIENCE, until
-from tests.unit.edgewater_server.log_server.log_records import make_batch
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch
 
 pytestmark = pytest.mark.extended
 

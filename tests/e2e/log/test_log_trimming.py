@@ -16,7 +16,7 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import ManualClock
 from lake.commits import open_commits
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from stream_jobs.worker.log_trimming import INTERVAL_S, REWIND_S, LogTrimmer
 from tests.support.fakes.worker_fakes import readings_message
 from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Services, embedded_services

@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Producer
 
-from stream_jobs.kafka_client import TopicReader
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient
-from stream_jobs.log_address import find_log_address
+from stream_jobs.kafka.client import TopicReader
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient
+from stream_jobs.kafka.log_address import find_log_address
 from tests.support.data.certificates import Authority
 from tests.support.forked import run
 from tests.support.old_site.project import read_guide_file

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 import pytest
 
 from edgewater.system.clock import SystemClock
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.mqtt_source.broker_session import BrokerSession
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.mqtt_source.broker_session import BrokerSession
+from stream_jobs.ingest.mappings.settings import MappingSettings
 from tests.support.data.mapped_rows import make_decoder
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto

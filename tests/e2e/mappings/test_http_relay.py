@@ -6,9 +6,9 @@ import socket
 import pytest
 
 from edgewater.errors import SettingsError
-from stream_jobs.mappings.http_source.access import HttpAccess
-from stream_jobs.mappings.http_source.relay import ConnectionRelay
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.http_source.access import HttpAccess
+from stream_jobs.ingest.mappings.http_source.relay import ConnectionRelay
+from stream_jobs.ingest.mappings.settings import MappingSettings
 from tests.support.ports import free_port
 from tests.support.wait import DEADLINE_S
 

@@ -17,10 +17,10 @@ from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import Kind, decode_columns, encode_marker, parse_message_header
 from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.ingest.mappings.writing.sessions import SharedProducerNames
+from stream_jobs.ingest.mappings.writing.shard_placement import compute_placements
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
-from stream_jobs.kafka_client import LogClient, LogProducer
-from stream_jobs.mappings.writing.sessions import SharedProducerNames
-from stream_jobs.mappings.writing.shard_placement import compute_placements
+from stream_jobs.kafka.client import LogClient, LogProducer
 from tests.support.cases import extended_except
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater

@@ -22,8 +22,8 @@ from influxdb_client.rest import ApiException
 from urllib3 import Retry
 
 from edgewater.cli.main import main
-from stream_jobs.mappings.decoding.partial_letters import decode_partial_payload
-from stream_jobs.mappings.http_source import app, protocol, server
+from stream_jobs.ingest.mappings.decoding.partial_letters import decode_partial_payload
+from stream_jobs.ingest.mappings.http_source import app, protocol, server
 from tests.support.required import requires
 from tests.support.services.http import HttpCaller
 from tests.support.services.http_mappings import TOKENS, read_log, serve_http_mappings

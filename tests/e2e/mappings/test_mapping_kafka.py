@@ -10,9 +10,9 @@ import pytest
 from confluent_kafka import Producer
 
 from edgewater.tls.identity import client_context
-from stream_jobs.kafka_client import SourceOffset, TopicReader
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer, TopicPartition
-from stream_jobs.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.kafka.client import SourceOffset, TopicReader
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaProducer, TopicPartition
 from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated, ready, status
 from tests.support.data.certificates import Authority
 from tests.support.processes import Product, edgewater
@@ -193,7 +193,7 @@ def test_status_names_an_unreadable_batch_until_it_is_deleted(embedded_log, tmp_
 @pytest.mark.extended
 def test_topic_reader_skips_aborted_transactions(kafka, monkeypatch):
     """The read starts inside a batch, and its chunks end inside batches, both compressed and uncompressed."""
-    monkeypatch.setattr("stream_jobs.kafka_client.topic_reader.RECORDS_MAX", 7)
+    monkeypatch.setattr("stream_jobs.kafka.client.topic_reader.RECORDS_MAX", 7)
     make_topic(kafka.bootstrap_servers)
     transactions = [("none", True), ("none", False), ("gzip", True), ("zstd", False), ("lz4", True), ("snappy", True)]
     for first, (compression, kept) in zip(range(0, 140, 20), [*transactions, ("zstd", True)], strict=True):

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from paho.mqtt.publish import single
 
-from stream_jobs.kafka_client.kafka_python import KafkaProducer
+from stream_jobs.kafka.client.kafka_python import KafkaProducer
 from tests.e2e.mappings import test_mapping_kafka
 from tests.e2e.mappings.test_mapping import deduplicated, mapping, ready, status
 from tests.support.required import requires

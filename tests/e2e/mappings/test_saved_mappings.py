@@ -15,16 +15,16 @@ import pytest
 from edgewater.status.ingest import MappingStatus
 from edgewater.status.status_file import read_status
 from edgewater.system.shared_files.last_good_files import version_of
-from edgewater_server.mqtt_broker.acl import AccessControlList
-from edgewater_server.mqtt_broker.broker import EmbeddedBroker
-from edgewater_server.mqtt_broker.journal import Journal, decode_message
-from edgewater_server.mqtt_broker.mapping_sessions import SessionSource
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList
+from edgewater_server.brokers.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.brokers.mqtt_broker.journal import Journal, decode_message
+from edgewater_server.brokers.mqtt_broker.mapping_sessions import SessionSource
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from edgewater_server.stack.mapped_topics import MappedTopics
-from stream_jobs.mappings.reloader import MappingReloader
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.stack_journal import JournalAccess
+from stream_jobs.ingest.mappings.reloader import MappingReloader
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.stack_journal import JournalAccess
 from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated
 from tests.e2e.mappings.test_mapping_kafka import TOPIC, plant
 from tests.support.ports import free_port, listens

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from edgewater.settings.project import has_project_table
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.required import requires

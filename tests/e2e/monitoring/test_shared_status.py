@@ -14,15 +14,15 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.protocol.health_reports import encode_report, make_report
 from edgewater.protocol.topics import LOG_STATUS, report_topic
-from edgewater_server.log_server.backup import copy_log
+from edgewater_server.brokers.log_server.backup import copy_log
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.topic_source import follow_cluster
-from stream_jobs.kafka_client import acls, connecting, kafka_python
-from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, StatusReader, StatusWriter, create_status_topic
-from stream_jobs.kafka_client.topic_checks import TopicSpec
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import acls, connecting, kafka_python
+from stream_jobs.kafka.client.status_topic import STATUS_TOPIC_SPEC, StatusReader, StatusWriter, create_status_topic
+from stream_jobs.kafka.client.topic_checks import TopicSpec
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.shared_status.records import LIVE, LIVE_WINDOW_S
 from tests.support.data.certificates import Authority
 from tests.support.fakes.bridge_device import ScriptedDevice

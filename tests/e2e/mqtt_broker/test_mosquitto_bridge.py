@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from edgewater_server.mqtt_broker.journal import decode_message
+from edgewater_server.brokers.mqtt_broker.journal import decode_message
 from tests.support.fakes.journaling_broker import (
     mapping,
     run_broker,

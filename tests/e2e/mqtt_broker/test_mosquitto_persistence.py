@@ -12,9 +12,9 @@ import pytest
 from paho.mqtt.enums import CallbackAPIVersion
 
 from edgewater.tls.identity import client_context
-from edgewater_server.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
-from edgewater_server.mqtt_broker.sensor_acl import sensor_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.sensor_acl import sensor_rules
+from edgewater_server.fleet.ca.sensor_passwords import add_sensor, read_sensors, render_mosquitto_passwords
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port, listens
 from tests.support.required import requires

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient, RawClient

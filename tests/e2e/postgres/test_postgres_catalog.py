@@ -13,7 +13,7 @@ import sqlalchemy
 from psycopg.rows import dict_row
 
 import lake
-from edgewater_server.postgres.types import TYPES
+from edgewater_server.console.postgres.types import TYPES
 from lake.refresh.dropping import drop_table
 from stream_jobs.engine.registration import register_job
 from tests.support.data.catalog_lake import ORDER_COLUMNS, TABLES, VIEWS, fill_catalog_lake

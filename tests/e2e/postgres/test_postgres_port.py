@@ -20,9 +20,9 @@ import pytest
 import lake
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import CERTIFICATE
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
 from lake.commits import open_commits
 from lake.project_zone import record_timezone
 from tests.support.data.lake_rows import readings

@@ -25,9 +25,9 @@ import pytest
 import lake
 from edgewater.cli.main import main
 from edgewater.errors import EdgewaterError, LimitError, RejectError, RetryError, StopError
-from edgewater_server import network_sql
+from edgewater_server.console import network_sql
 from edgewater_server.console.sql import arrow_api, arrow_commands, kept_snapshots
-from edgewater_server.console_users import remove_user, set_password
+from edgewater_server.console.users import remove_user, set_password
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.project_zone import record_timezone

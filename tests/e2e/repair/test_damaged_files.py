@@ -19,12 +19,12 @@ import pytest
 from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.status.status_file import read_status
-from edgewater_server.backup.folder import backups_in
 from edgewater_server.console.access.sessions import SessionStore
-from edgewater_server.console_users import read_users, set_password, verify_password
+from edgewater_server.console.users import read_users, set_password, verify_password
+from edgewater_server.operations.backup.folder import backups_in
 from edgewater_server.stack_files.damage.file_checks import check_before_start
-from stream_jobs.kafka_client.status_topic import STATUS_TOPIC_SPEC, create_status_topic
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client.status_topic import STATUS_TOPIC_SPEC, create_status_topic
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.support.cases import extended_except
 from tests.support.faults.bad_disk import DAMAGES, delete, flip, truncate
 from tests.support.services.fleet import Fleet, fleet_under_up

@@ -11,10 +11,10 @@ import pytest
 
 import lake
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.backup.folder import backups_in
-from edgewater_server.demo.verify import compare_with_ledgers
-from edgewater_server.log_server.catalog import TopicCatalog
-from edgewater_server.log_server.synced_offset import load_synced_offset
+from edgewater_server.brokers.log_server.catalog import TopicCatalog
+from edgewater_server.brokers.log_server.synced_offset import load_synced_offset
+from edgewater_server.operations.backup.folder import backups_in
+from edgewater_server.operations.demo.verify import compare_with_ledgers
 from lake.commits import open_commits
 from tests.support.cases import extended_except
 from tests.support.faults.bad_disk import delete, flip, truncate

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import lake
-from edgewater_server.supervisor import FAILURES_MAX
+from edgewater_server.serving.supervisor import FAILURES_MAX
 from tests.support.forked import run
 from tests.support.processes import edgewater
 from tests.support.services.running_stack import RunningStack

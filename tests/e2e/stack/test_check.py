@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.check import isolation
+from edgewater_server.operations.check import isolation
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from tests.support.data.damaged_lake import append_readings

@@ -17,7 +17,7 @@ import subprocess
 import psutil
 import pytest
 
-from edgewater_server.doctor.mqtt_probe import probe_broker
+from edgewater_server.operations.doctor.mqtt_probe import probe_broker
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT, edgewater
 from tests.support.required import requires

@@ -19,7 +19,7 @@ import pytest
 import edgewater
 from edgewater.errors import RejectError
 from edgewater.status.status_file import read_status
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from lake.tables.schema import DEAD_LETTERS
 from tests.support import processes
 from tests.support.forked import ForkedProcess, run

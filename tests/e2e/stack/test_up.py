@@ -16,7 +16,7 @@ import lake
 from edgewater.protocol.health_reports import encode_report, make_report
 from edgewater.protocol.topics import report_topic
 from edgewater.tls.identity import client_context
-from stream_jobs.kafka_client.kafka_python import KafkaProducer
+from stream_jobs.kafka.client.kafka_python import KafkaProducer
 from tests.support.data.certificates import Authority
 from tests.support.forked import run
 from tests.support.processes import edgewater

@@ -14,10 +14,10 @@ from urllib.parse import quote
 import pytest
 
 from edgewater.status.status_file import read_status
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.definition.presets import PRESETS
-from stream_jobs.mappings.formats.parsers import FORMATS
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.definition.presets import PRESETS
+from stream_jobs.ingest.mappings.formats.parsers import FORMATS
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaProducer
 from tests.e2e.values.ledger import LONG_NAME, NAMES, LakeContents, SentValue, ValueSource
 from tests.e2e.values.senders import COLUMNS, SENDERS, Sender
 from tests.support.forked import run

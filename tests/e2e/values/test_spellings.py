@@ -14,7 +14,7 @@ import lake
 from edgewater.status.status_file import read_status
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, KafkaProducer
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaProducer
 from tests.support.forked import run
 from tests.support.ports import free_port
 from tests.support.processes import edgewater

@@ -10,7 +10,7 @@ import pytest
 
 from edgewater.errors import StopError
 from edgewater_server.stack.migration_check import check_other_workers
-from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
+from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.log_server import LogServer

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from stream_jobs.kafka_client import LogProducer
+from stream_jobs.kafka.client import LogProducer
 from tests.support.fakes.worker_fakes import epoch
 from tests.support.processes import Product
 from tests.support.services.worker_chain import PARTITIONS, Chain

@@ -14,7 +14,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock
 from stream_jobs.jobs.default_job import job as default_job
-from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
+from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
 from stream_jobs.worker.consuming.faust_source import FaustSource
 from stream_jobs.worker.service import WorkerService
 from stream_jobs.worker.settings import WorkerSettings

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.kafka_client import LogClient, LogProducer
+from stream_jobs.kafka.client import LogClient, LogProducer
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services
 

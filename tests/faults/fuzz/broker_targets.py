@@ -3,9 +3,9 @@
 import asyncio
 import re
 
-from edgewater_server.mqtt_broker.acl import AccessControlList
-from edgewater_server.mqtt_broker.broker import EmbeddedBroker
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList
+from edgewater_server.brokers.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string
 
 from .engine import Target

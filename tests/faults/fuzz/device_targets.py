@@ -18,9 +18,9 @@ from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.protocol.dedup import PartitionDedup
 from lake.query.result import Result
 from stream_jobs.checkpoints.records import decode_checkpoint
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer
 from stream_jobs.jobs.arrow_columns import DecodedBatch, build_arrow_table, check_stream_columns
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mqtt_client.packets import PacketBuffer
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.decoding import DeduplicationResult, deduplicate
 

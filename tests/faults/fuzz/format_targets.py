@@ -1,8 +1,8 @@
 """Fuzz targets for the payload formats of mappings."""
 
 from edgewater.errors import DecodeError
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.formats.detection import detect_format
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.formats.detection import detect_format
 from tests.support.data.mapped_rows import RECEIVED_US, make_decoder
 from tests.support.services.sparkplug import encode_metric, encode_payload
 

@@ -4,7 +4,7 @@ import unicodedata
 from pathlib import Path
 
 from edgewater.protocol import acknowledgements, health_reports, shard_tables
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 
 MAPPINGS_TEXT = """
 [[mappings]]

@@ -6,21 +6,21 @@ import zlib
 import crc32c
 
 from edgewater.errors import DecodeError, RejectError, StopError
-from edgewater_server.log_server.batch_records import count_missing_keys, filter_batch
-from edgewater_server.log_server.batches import (
+from edgewater_server.brokers.log_server.batch_records import count_missing_keys, filter_batch
+from edgewater_server.brokers.log_server.batches import (
     HEADER_BYTES,
     find_record_by_time,
     parse_header,
     stamp_header,
     validate_batch,
 )
-from edgewater_server.log_server.codec import decode_request
-from edgewater_server.log_server.error_codes import ProtocolError
-from edgewater_server.log_server.index import SparseIndex
-from edgewater_server.log_server.memory_budget import MemoryBudget
-from edgewater_server.log_server.producers import ProducerTable
-from edgewater_server.log_server.request_frames import BACKLOG_BYTES, FrameReader
-from edgewater_server.log_server.segment_summary import decode_summary
+from edgewater_server.brokers.log_server.codec import decode_request
+from edgewater_server.brokers.log_server.error_codes import ProtocolError
+from edgewater_server.brokers.log_server.index import SparseIndex
+from edgewater_server.brokers.log_server.memory_budget import MemoryBudget
+from edgewater_server.brokers.log_server.producers import ProducerTable
+from edgewater_server.brokers.log_server.request_frames import BACKLOG_BYTES, FrameReader
+from edgewater_server.brokers.log_server.segment_summary import decode_summary
 from lake.transaction_log.checkpoint import decode_checkpoint, encode_checkpoint
 from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record, encode_record

@@ -20,7 +20,7 @@ from edgewater.text.escaping import escape_lines, escape_text
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from tests.support.data.statuses import parse_statuses
 
 from .engine import Target

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.log_server.error_codes import ProtocolError
-from edgewater_server.log_server.group_commit import GroupCommitter, run_sync_job
-from edgewater_server.log_server.maintenance import LogMaintenance
-from edgewater_server.log_server.partition import LogPartition
-from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import LogStore
-from tests.unit.edgewater_server.log_server.log_compacting import Clock, Kept, read_all
-from tests.unit.edgewater_server.log_server.log_records import make_batch
+from edgewater_server.brokers.log_server.error_codes import ProtocolError
+from edgewater_server.brokers.log_server.group_commit import GroupCommitter, run_sync_job
+from edgewater_server.brokers.log_server.maintenance import LogMaintenance
+from edgewater_server.brokers.log_server.partition import LogPartition
+from edgewater_server.brokers.log_server.settings import LogSettings
+from edgewater_server.brokers.log_server.store import LogStore
+from tests.unit.edgewater_server.brokers.log_server.log_compacting import Clock, Kept, read_all
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch
 
 PLAIN = {"segment.bytes": "4096"}
 COMPACTED = {**PLAIN, "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"}

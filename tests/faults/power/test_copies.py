@@ -12,7 +12,7 @@ import pytest
 
 import lake
 from edgewater.status.status_file import read_status
-from edgewater_server.demo.verify import ledger_rows
+from edgewater_server.operations.demo.verify import ledger_rows
 from tests.faults.chain import Chain, running_chain
 from tests.support.processes import Product
 from tests.support.services.servers import embedded_services

@@ -15,9 +15,9 @@ from edgewater.errors import EdgewaterError, StopError
 from edgewater.protocol import wire
 from edgewater.protocol.wire import GapReason, Kind
 from edgewater.system.clock import ManualClock
-from edgewater_server.log_server.batches import compute_checksum, parse_header, validate_batch
-from edgewater_server.log_server.error_codes import ProtocolError
-from edgewater_server.log_server.synced_offset import store_synced_offset
+from edgewater_server.brokers.log_server.batches import compute_checksum, parse_header, validate_batch
+from edgewater_server.brokers.log_server.error_codes import ProtocolError
+from edgewater_server.brokers.log_server.synced_offset import store_synced_offset
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.transaction_log.checkpoint import encode_checkpoint
@@ -26,7 +26,7 @@ from lake.transaction_log.log_state import LakeParameters, LogState
 from lake.transaction_log.records import decode_record
 from tests.support.data.lake_log import AT_US, decision, open_log
 from tests.support.data.spooled import append_batches, batch, open_spool, value_of
-from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition, sync
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch, make_partition, sync
 
 FLIPS = 1000
 BATCHES = 60

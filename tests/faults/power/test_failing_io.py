@@ -17,8 +17,8 @@ from pyarrow import parquet
 
 import lake
 from edgewater.errors import EdgewaterError, RetryError
-from edgewater_server.log_server.catalog import TopicCatalog
-from edgewater_server.log_server.error_codes import ProtocolError
+from edgewater_server.brokers.log_server.catalog import TopicCatalog
+from edgewater_server.brokers.log_server.error_codes import ProtocolError
 from tests.support.data.lake_rows import readings
 from tests.support.faults.failing_files import Call, watch_files
 from tests.support.faults.failing_run import FailureCounts, check_error_message, fail_each_call, format_for_user

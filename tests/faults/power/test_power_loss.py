@@ -14,7 +14,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from edgewater_server.log_server.catalog import CommittedOffset, OffsetStore
+from edgewater_server.brokers.log_server.catalog import CommittedOffset, OffsetStore
 from lake.stores.storage import DirectoryStorage
 from lake.tables.delta import DeltaLog
 from lake.tables.delta_files import read_file_list
@@ -41,16 +41,18 @@ HARMLESS = {
     "sqlite offsets.sqlite-wal (folder)": _NOT_PROMISED,
     # SQLite syncs its write-ahead log before a checkpoint, which some runs reach.
     "sqlite offsets.sqlite-wal (file)": _NOT_PROMISED,
-    "edgewater_server.log_server.segment_summary:store_summary (file)": (
+    "edgewater_server.brokers.log_server.segment_summary:store_summary (file)": (
         "a torn seal is found by its checksum; its producers are not modelled"
     ),
-    "edgewater_server.log_server.compaction:rewrite (folder)": "the sync after the rename covers the same names",
-    "edgewater_server.log_server.recovery:_remove (folder)": _BETWEEN,
-    "edgewater_server.log_server.recovery:_set_aside (folder)": _BETWEEN,
-    "edgewater_server.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
-    "edgewater_server.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
-    "edgewater_server.log_server.synced_offset:store_synced_offset (file)": _DAMAGE_ONLY,
-    "edgewater_server.log_server.synced_offset:store_synced_offset (folder)": _DAMAGE_ONLY,
+    "edgewater_server.brokers.log_server.compaction:rewrite (folder)": (
+        "the sync after the rename covers the same names"
+    ),
+    "edgewater_server.brokers.log_server.recovery:_remove (folder)": _BETWEEN,
+    "edgewater_server.brokers.log_server.recovery:_set_aside (folder)": _BETWEEN,
+    "edgewater_server.brokers.log_server.store:LogStore.__init__ (folder)": _BETWEEN,
+    "edgewater_server.brokers.log_server.store:LogStore.remove_doomed (folder)": _BETWEEN,
+    "edgewater_server.brokers.log_server.synced_offset:store_synced_offset (file)": _DAMAGE_ONLY,
+    "edgewater_server.brokers.log_server.synced_offset:store_synced_offset (folder)": _DAMAGE_ONLY,
 }
 """The syncs that can be removed without breaking a guarantee that the workloads check, each with the reason."""
 

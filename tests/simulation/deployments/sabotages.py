@@ -2,7 +2,7 @@
 
 from tests.simulation.lake_transaction.sabotages import Edit
 
-_CONTROLLER = "edgewater_server.controller."
+_CONTROLLER = "edgewater_server.fleet.controller."
 _DEVICE = "edge_agent.deployments."
 _RESTORES = f"{_CONTROLLER}plans:explain_left_alone"  # This is the name by which it is called.
 

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from edgewater.errors import RejectError
-from edgewater_server.controller import changes, views
-from edgewater_server.controller.api_types import ConfigRequest, DeployRequest, RemoveRequest, RollbackRequest
+from edgewater_server.fleet.controller import changes, views
+from edgewater_server.fleet.controller.api_types import ConfigRequest, DeployRequest, RemoveRequest, RollbackRequest
 from tests.simulation.deployments import oracle
 from tests.simulation.deployments.oracle import CODE, SECRET, UNSET, Asked, Change
 from tests.simulation.deployments.world import BAD, STEP_S, SimulatedDevice, World, simulated_world

@@ -22,11 +22,11 @@ from edge_agent.settings import AgentSettings
 from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import ChunkRequest, SignedState
 from edgewater.system.clock import ManualClock
-from edgewater_server.controller.fleet import Fleet
-from edgewater_server.controller.health import DeploymentHealth
-from edgewater_server.controller.reconciler import Reconciler
-from edgewater_server.controller.registry import Registry
-from edgewater_server.controller.store import Store, mark_restored
+from edgewater_server.fleet.controller.fleet import Fleet
+from edgewater_server.fleet.controller.health import DeploymentHealth
+from edgewater_server.fleet.controller.reconciler import Reconciler
+from edgewater_server.fleet.controller.registry import Registry
+from edgewater_server.fleet.controller.store import Store, mark_restored
 from tests.support.fakes.controlled_fleet import NAME
 from tests.support.fakes.deployed_device import PLATFORM, FakeSupervisor, InlineWorker
 

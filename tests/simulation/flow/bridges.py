@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import split_device_topic
-from stream_jobs.bridge.assignors import assign_whole_partitions
-from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.bridge.shard_assignment import ShardAssignment
-from stream_jobs.kafka_client import GroupAssignment
+from stream_jobs.ingest.bridge.assignors import assign_whole_partitions
+from stream_jobs.ingest.bridge.settings import BridgeSettings
+from stream_jobs.ingest.bridge.shard_assignment import ShardAssignment
+from stream_jobs.kafka.client import GroupAssignment
 from stream_jobs.shard_sets import GROUPED
 from tests.support.fakes.offline_bridge import OfflineBridge
 

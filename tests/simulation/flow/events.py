@@ -13,8 +13,8 @@ from edgewater.protocol.shard_tables import encode_table, next_shard_table
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from lake.snapshots.time_travel import resolve_snapshot
-from stream_jobs.bridge.shard_moves import reconstruct_lost_tables
 from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.ingest.bridge.shard_moves import reconstruct_lost_tables
 from stream_jobs.worker.log_trimming import find_retention_bound
 from tests.simulation.lake_transaction.operations import FAILED, LOST, RETRIED
 

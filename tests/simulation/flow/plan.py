@@ -20,7 +20,7 @@ import lake.commits
 import lake.tables.delta
 import lake.tables.staging
 from edgewater.protocol.sharding import shard_of
-from stream_jobs.bridge import message_handler
+from stream_jobs.ingest.bridge import message_handler
 from tests.simulation.lake_transaction import delta_table
 from tests.simulation.lake_transaction.delta_table import SimulatedDeltaTable
 
@@ -216,7 +216,7 @@ def patched() -> Iterator[None]:
             "stream_jobs.worker.writing.lake_writer.process_micro_batch": workers.process_as_lists,
             "stream_jobs.worker.positions.loss_reports.build_unknown_gap": workers.build_unknown_gap,
             "stream_jobs.worker.writing.micro_batch_thread.ThreadPoolExecutor": fibers.FiberExecutor,
-            "stream_jobs.bridge.shard_assignment._create_group_member": lambda *_: object(),
+            "stream_jobs.ingest.bridge.shard_assignment._create_group_member": lambda *_: object(),
         }.items():
             put(patch(target, value))
         # The function is looked up at each call, so that a sabotage can replace it.

@@ -3,9 +3,9 @@
 from dataclasses import dataclass, replace
 
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.log_server.maintenance import find_retention_cutoff
-from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.topic_config import TopicConfig
+from edgewater_server.brokers.log_server.maintenance import find_retention_cutoff
+from edgewater_server.brokers.log_server.settings import LogSettings
+from edgewater_server.brokers.log_server.topic_config import TopicConfig
 from tests.support.fakes.fake_log import FakeLog
 
 SEGMENT_RECORDS = 4

@@ -35,8 +35,8 @@ FAILOVER = "edge_agent.uplink.broker_failover:BrokerFailover."
 QUEUE = "edge_agent.uplink.send_queue:SendQueue."
 DELIVERY = "edge_agent.uplink.delivery_progress:DeliveryMonitor."
 DEDUP = "edgewater.protocol.dedup:PartitionDedup."
-BRIDGE = "stream_jobs.bridge.partition_state:BridgePartitionState."
-CHECKPOINTS = "stream_jobs.bridge.checkpoint_schedule:CheckpointScheduler."
+BRIDGE = "stream_jobs.ingest.bridge.partition_state:BridgePartitionState."
+CHECKPOINTS = "stream_jobs.ingest.bridge.checkpoint_schedule:CheckpointScheduler."
 HANDOVERS = "stream_jobs.worker.positions.shard_handover:HandoverTracker."
 RESTORER = "stream_jobs.worker.positions.partition_restorer:PartitionRestorer."
 LAKE_FOLD = "lake.transaction_log.log_state:LogState."
@@ -259,7 +259,7 @@ SABOTAGES = (
         "the shard's state is that of the log at OUT, not what its mover knew when it sent OUT",
         (
             Edit(
-                "stream_jobs.bridge.shard_moves:next_due_marker",
+                "stream_jobs.ingest.bridge.shard_moves:next_due_marker",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number)",
                 "encode_marker(Kind.OUT, shard=shard, table_number=number, "
                 "state=dedups[handover.old].shard_state(shard))",
@@ -280,7 +280,7 @@ SABOTAGES = (
         "the bridge acknowledges what deduplication has accepted, not what is under way",
         (
             Edit(
-                "stream_jobs.bridge.service:BridgeService._get_acknowledged_seq",
+                "stream_jobs.ingest.bridge.service:BridgeService._get_acknowledged_seq",
                 "return bridge.acknowledged_seq(device, epoch)",
                 "ahead = bridge._ahead.get((device, epoch))\n"
                 "    return bridge.acknowledged_seq(device, epoch) if ahead is None else ahead.position",
@@ -307,7 +307,7 @@ SABOTAGES = (
         "a gap that is deleted is not passed over",
         (
             Edit(
-                "stream_jobs.bridge.partition_reader:read_verified",
+                "stream_jobs.ingest.bridge.partition_reader:read_verified",
                 "if start > following:",
                 "following, last_crc = (start, None) if start > following else (following, last_crc)\n    if False:",
             ),
@@ -368,7 +368,11 @@ SABOTAGES = (
     Sabotage(
         "the bridge tells a log that was truncated by the checksum of the record before",
         (
-            Edit("stream_jobs.bridge.partition_reader:read_verified", "elif record.crc32 != last_crc:", "elif False:"),
+            Edit(
+                "stream_jobs.ingest.bridge.partition_reader:read_verified",
+                "elif record.crc32 != last_crc:",
+                "elif False:",
+            ),
             Edit("stream_jobs.checkpoints.restore:matches_log", "if last_crc is None or start >= offset:", "if True:"),
         ),
         focus=4 * ("rewind",),

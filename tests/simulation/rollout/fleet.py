@@ -5,7 +5,7 @@ import statistics
 from dataclasses import dataclass
 
 from edgewater.protocol.deployments import TrialOptions
-from edgewater_server.controller.rollout import DeviceProgress, Rollout
+from edgewater_server.fleet.controller.rollout import DeviceProgress, Rollout
 from tests.simulation.rollout.device import CANDIDATE, CANDIDATES, TRIGGERS, Device
 from tests.simulation.rollout.environment import CALM, HARSH, HOUR_S
 

@@ -4,7 +4,7 @@ from tests.simulation.lake_transaction.sabotages import Edit
 
 _TRIAL = "edge_agent.deployments.trial:Trial."
 _RULES = "edge_agent.deployments.trial_rules:FunctionWindow."
-_ROLLOUT = "edgewater_server.controller.rollout:Rollout."
+_ROLLOUT = "edgewater_server.fleet.controller.rollout:Rollout."
 
 SABOTAGES = {
     "one strike fails a candidate": Edit(f"{_TRIAL}_evaluate_control", "self.strikes >= STRIKES_MAX", "self.strikes"),

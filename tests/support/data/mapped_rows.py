@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from stream_jobs.mappings.decoding.decode import DecodedItem, MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.decoding.decode import DecodedItem, MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 
 RECEIVED_US = 1_790_000_000_000_000
 

@@ -11,10 +11,10 @@ from edgewater.protocol.dedup import Outcome, PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES, ack_topic, batch_topic, hello_topic
 from edgewater.protocol.wire import Kind, encode_batch, encode_close
 from edgewater.system.clock import ManualClock
-from stream_jobs.bridge.log_writer import BridgeLogWriter
-from stream_jobs.bridge.service import BridgeService
-from stream_jobs.bridge.settings import BridgeSettings
 from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.ingest.bridge.log_writer import BridgeLogWriter
+from stream_jobs.ingest.bridge.service import BridgeService
+from stream_jobs.ingest.bridge.settings import BridgeSettings
 from tests.support.fakes.fake_log import FakeLog, FakeLogProducer
 from tests.support.fakes.offline_bridge import OfflineBridge
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
-from edgewater_server.mqtt_broker.connection import ClientConnection, Credentials
-from edgewater_server.mqtt_broker.wire.fields import encode_varint
-from stream_jobs.mqtt_client.packets import PacketBuffer, Publish
+from edgewater_server.brokers.mqtt_broker.connection import ClientConnection, Credentials
+from edgewater_server.brokers.mqtt_broker.wire.fields import encode_varint
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer, Publish
 
 
 def encode_string(text):

@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 from edge_agent.calls.dispatcher import CallDispatcher, CallTarget
 from edgewater.protocol.call_messages import Call, json_reply
-from stream_jobs.mqtt_client.one_shot import OneShotMqttClient
+from stream_jobs.ingest.mqtt_client.one_shot import OneShotMqttClient
 from tests.support.processes import Product, edgewater
 from tests.support.wait import DEADLINE_S, until
 

@@ -24,14 +24,14 @@ from edgewater.protocol import deployments as protocol
 from edgewater.protocol.deployments import DeploymentReport, DesiredDeployment, Report, ReportRequest, SignedState
 from edgewater.protocol.releases import Manifest, Platform, ReleaseFile, describe_blob, encode_manifest
 from edgewater.system.clock import ManualClock
-from edgewater_server.controller import changes, views
-from edgewater_server.controller.api_types import ChangeResult, ConfigRequest, DeploymentStatus, DeployRequest
-from edgewater_server.controller.files import FileStore
-from edgewater_server.controller.fleet import Fleet
-from edgewater_server.controller.reconciler import Reconciler
-from edgewater_server.controller.registry import Registry
-from edgewater_server.controller.signing import Signer
-from edgewater_server.controller.store import Store
+from edgewater_server.fleet.controller import changes, views
+from edgewater_server.fleet.controller.api_types import ChangeResult, ConfigRequest, DeploymentStatus, DeployRequest
+from edgewater_server.fleet.controller.files import FileStore
+from edgewater_server.fleet.controller.fleet import Fleet
+from edgewater_server.fleet.controller.reconciler import Reconciler
+from edgewater_server.fleet.controller.registry import Registry
+from edgewater_server.fleet.controller.signing import Signer
+from edgewater_server.fleet.controller.store import Store
 from tests.support.data.certificates import Authority
 
 NAME = "boiler"

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from edgewater_server.console import deployments_api
-from edgewater_server.controller.api_types import (
+from edgewater_server.fleet.controller.api_types import (
     Counters,
     DeploymentStatus,
     DeviceDeployment,
@@ -23,7 +23,7 @@ from edgewater_server.controller.api_types import (
     StageStatus,
     Target,
 )
-from edgewater_server.controller.client import ControllerClient
+from edgewater_server.fleet.controller.client import ControllerClient
 
 
 def install_fake_controller(monkeypatch: pytest.MonkeyPatch, error: str = "KeyError: 'temp' (meter.py:21)") -> Any:

@@ -20,7 +20,7 @@ from edgewater.protocol.shard_tables import ShardTable, decode_valid_tables, enc
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import AppendCallback, KeyedValue, LogChangedError, LogRecord, RunCallback
+from stream_jobs.kafka.client import AppendCallback, KeyedValue, LogChangedError, LogRecord, RunCallback
 
 
 class Rules:

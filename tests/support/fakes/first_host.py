@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from edgewater_server.ca.given_hosts import record_given_host
-from edgewater_server.ca.https_server import CaServer
-from edgewater_server.ca.server_certificate import CaServerCertificate
-from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.stack_ca import open_stack_ca
-from edgewater_server.hosts.joining import join_cluster
+from edgewater_server.fleet.ca.given_hosts import record_given_host
+from edgewater_server.fleet.ca.https_server import CaServer
+from edgewater_server.fleet.ca.server_certificate import CaServerCertificate
+from edgewater_server.fleet.ca.settings import CaSettings
+from edgewater_server.fleet.ca.stack_ca import open_stack_ca
+from edgewater_server.stack.hosts.joining import join_cluster
 from lake.commits import open_commits
 
 

@@ -29,9 +29,9 @@ from edgewater.tls.enrollment_messages import (
 )
 from edgewater.tls.identity_files import AUTHORITIES, CERTIFICATE, KEY, REVOKED, make_staging_folder, replace_file
 from edgewater.tls.identity_files import install_staged_identity as adopt_files
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.readmission import readmit
-from edgewater_server.ca.x509 import derive_public_key, generate_key
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.readmission import readmit
+from edgewater_server.fleet.ca.x509 import derive_public_key, generate_key
 
 DAY_S = 24 * 3600
 LIFE_S = 90 * DAY_S

@@ -2,14 +2,14 @@
 
 import contextlib
 
-from edgewater_server.mqtt_broker import mapping_sessions
-from edgewater_server.mqtt_broker.acl import AccessControlList
-from edgewater_server.mqtt_broker.broker import EmbeddedBroker
-from edgewater_server.mqtt_broker.journal import decode_message
-from edgewater_server.mqtt_broker.settings import MqttSettings
-from edgewater_server.mqtt_broker.wire.incoming import Message
+from edgewater_server.brokers.mqtt_broker import mapping_sessions
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList
+from edgewater_server.brokers.mqtt_broker.broker import EmbeddedBroker
+from edgewater_server.brokers.mqtt_broker.journal import decode_message
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.wire.incoming import Message
 from edgewater_server.stack.mapped_topics import MappedTopics
-from stream_jobs.mappings.stack_journal import JournalAccess
+from stream_jobs.ingest.mappings.stack_journal import JournalAccess
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_subscribe
 
 

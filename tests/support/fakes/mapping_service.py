@@ -8,11 +8,11 @@ from unittest import mock
 
 from edgewater.protocol.dead_letter_records import decode_dead_letter
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.mqtt_source.source import MqttSource
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mqtt_client.packets import Publish, PublishRun
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.mqtt_source.source import MqttSource
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mqtt_client.packets import Publish, PublishRun
 from tests.support.data.mapped_rows import list_rows
 
 _UNUSED_URL = "mqtt://127.0.0.1:1"

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from edgewater.errors import RetryError
-from stream_jobs.bridge.log_writer import BridgeLogWriter
-from stream_jobs.bridge.service import BridgeService
-from stream_jobs.bridge.settings import BridgeSettings
-from stream_jobs.bridge.shard_assignment import ShardAssignment
+from stream_jobs.ingest.bridge.log_writer import BridgeLogWriter
+from stream_jobs.ingest.bridge.service import BridgeService
+from stream_jobs.ingest.bridge.settings import BridgeSettings
+from stream_jobs.ingest.bridge.shard_assignment import ShardAssignment
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
 
 

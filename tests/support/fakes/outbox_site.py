@@ -7,12 +7,12 @@ from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body
 from edgewater.status.status_file import read_status
 from edgewater.system.clock import ManualClock
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.outbox import files
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mappings.writing.log_writer import MappingLogWriter
-from stream_jobs.mqtt_client.packets import Publish, encode_arrival
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.outbox import files
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.writing.log_writer import MappingLogWriter
+from stream_jobs.ingest.mqtt_client.packets import Publish, encode_arrival
 from tests.support.fakes.mapping_log import MappingLog, at_once
 from tests.support.fakes.mapping_service import deliver, get_mqtt_source
 

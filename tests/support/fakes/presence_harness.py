@@ -9,7 +9,7 @@ import pytest
 from edgewater.protocol.sharding import shard_of
 from edgewater.system.clock import ManualClock
 from edgewater_server.status import reader
-from stream_jobs.kafka_client import status_topic
+from stream_jobs.kafka.client import status_topic
 from stream_jobs.presence.expectations import Expectations, write_expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shard_sets import format_shard_ranges

@@ -7,7 +7,7 @@ columns. For seeded faults, see tests/simulation/flow.
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import Kind
-from stream_jobs.kafka_client import record_crc32
+from stream_jobs.kafka.client import record_crc32
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.positions.resume_position import (
     AssignedPartition,

@@ -15,7 +15,7 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.receivers.notification import SENT
 from edgewater_server.alarms.service import AlarmService
-from edgewater_server.mqtt_broker.wire.incoming import Message
+from edgewater_server.brokers.mqtt_broker.wire.incoming import Message
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_text import StatusRenderer

@@ -20,7 +20,7 @@ from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report
 from edgewater_server.status.report_types import StatusReport
 from edgewater_server.status.topic_view import TopicView
-from stream_jobs.kafka_client import LogRecord
+from stream_jobs.kafka.client import LogRecord
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceRecord
 from stream_jobs.shared_status import records

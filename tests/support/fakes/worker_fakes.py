@@ -16,7 +16,7 @@ from edgewater.protocol.columns import dictionary_column, float_column, timestam
 from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.system.clock import Clock, ManualClock
-from stream_jobs.kafka_client import LogRecord
+from stream_jobs.kafka.client import LogRecord
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 

@@ -22,10 +22,10 @@ import pyarrow.parquet as pq
 import lake
 from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.demo.verify import compare_with_ledgers
+from edgewater_server.operations.demo.verify import compare_with_ledgers
 from lake.snapshot import unwrap_snapshot
 from stream_jobs.checkpoints.restore import try_decode_header
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 
 JOB = "readings"
 SQL_EVERY = 10

@@ -17,7 +17,7 @@ from edgewater_server.alarms.delivery.delivery_queue import DeliveryAttempt, Not
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.console.dashboards.document import decode_dashboard
 from edgewater_server.console.dashboards.store import create_dashboard
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.devices.unknown_gaps import DRAINED, FOLLOWED_LOG

@@ -10,9 +10,9 @@ from edgewater.protocol import columns, wire
 from edgewater.protocol.dead_letter_records import encode_dead_letter
 from edgewater.protocol.names import get_gateway, new_epoch
 from edgewater.protocol.time_units import datetime_to_us
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.writing.batch_rows import BatchColumns
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.writing.batch_rows import BatchColumns
 from tests.support.old_site.project import SETTINGS
 from tests.support.old_site.truth import DAY, IMPORTED, ROOM, ZONE, Reading, Truth
 

@@ -10,7 +10,7 @@ import psycopg
 import pyarrow as pa
 
 import lake
-from edgewater_server.postgres.types import find_type
+from edgewater_server.console.postgres.types import find_type
 from tests.support.services.postgres import Postgres
 from tests.support.services.postgres_port import PostgresPort, serve_postgres
 

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 from edgewater.system.files.durable_folders import make_data_folder
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from tests.support.processes import ROOT, Product, edgewater
 from tests.support.services.audited_deployments import bring_loopback_up, run_audit
 from tests.support.wait import DEADLINE_S, until

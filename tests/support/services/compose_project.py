@@ -21,7 +21,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.kafka.jars import fetch_jars
+from edgewater_server.brokers.kafka.jars import fetch_jars
 from tests.support.processes import ROOT
 from tests.support.services.container_images import agent_image, base_image, build_image, server_image
 from tests.support.services.containers import Container, Podman, containers_cache

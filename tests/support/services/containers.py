@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Self
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.wait import DEADLINE_S, until
 
 _PACKAGES = "podman runc netavark aardvark-dns iptables catatonit mmdebstrap iproute2"

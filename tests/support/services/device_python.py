@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 from tests.support.services.old_clients import fetch_once
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 
 _ARMV7_TRIPLET = "arm-linux-gnueabihf"
 _PACKAGE_BY_PROGRAM = {

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 import lake
 from edgewater.status.status_file import read_status
 from edgewater.tls.identity import client_context
-from edgewater_server.controller.client import ControllerClient
+from edgewater_server.fleet.controller.client import ControllerClient
 from tests.support.data.wheels import offline_pip_variables
 from tests.support.forked import run_bytes
 from tests.support.ports import free_port

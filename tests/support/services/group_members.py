@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from kafka import KafkaConsumer
 
-from stream_jobs.kafka_client.kafka_python_internals import continue_join
+from stream_jobs.kafka.client.kafka_python_internals import continue_join
 from tests.support.wait import DEADLINE_S, until
 
 

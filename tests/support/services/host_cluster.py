@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
+from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
 from tests.support.required import requires
 from tests.support.services.cluster_network import HubNetwork, enter_network
 from tests.support.services.computers import Computer, Program

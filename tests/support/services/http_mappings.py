@@ -15,11 +15,11 @@ from edgewater.protocol.topics import LOG_BATCHES
 from edgewater.protocol.wire import decode_columns
 from edgewater.status.status_file import read_status
 from stream_jobs.checkpoints.restore import try_decode_header
+from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
 from stream_jobs.jobs.arrow_columns import build_arrow_table, build_batch
-from stream_jobs.kafka_client import LogClient
-from stream_jobs.mappings.definition.config import load_mappings
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.kafka.client import LogClient
 from tests.support.services.http import Answer, HttpCaller
 from tests.support.wait import DEADLINE_S, until
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from edgewater.protocol.topics import LOG_BATCHES
-from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
-from edgewater_server.kafka.server_properties import KafkaNode
-from stream_jobs.kafka_client.kafka_python import KafkaAdminClient, kafka_errors
+from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
+from edgewater_server.brokers.kafka.server_properties import KafkaNode
+from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, kafka_errors
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until

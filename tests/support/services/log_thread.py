@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edgewater.system.clock import SystemClock
-from edgewater_server.log_server.connection import KafkaConnection
-from edgewater_server.log_server.connection_pool import ConnectionPool
-from edgewater_server.log_server.group_commit import GroupCommitter
-from edgewater_server.log_server.group_coordinator import GroupCoordinator
-from edgewater_server.log_server.handlers import BrokerContext
-from edgewater_server.log_server.settings import LogSettings
-from edgewater_server.log_server.store import LogStore
+from edgewater_server.brokers.log_server.connection import KafkaConnection
+from edgewater_server.brokers.log_server.connection_pool import ConnectionPool
+from edgewater_server.brokers.log_server.group_commit import GroupCommitter
+from edgewater_server.brokers.log_server.group_coordinator import GroupCoordinator
+from edgewater_server.brokers.log_server.handlers import BrokerContext
+from edgewater_server.brokers.log_server.settings import LogSettings
+from edgewater_server.brokers.log_server.store import LogStore
 from tests.support.wait import DEADLINE_S
 
 

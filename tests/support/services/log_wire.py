@@ -16,7 +16,7 @@ from kafka.protocol.metadata import ApiVersionsRequest, ApiVersionsResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
 from tests.support.wait import DEADLINE_S
-from tests.unit.edgewater_server.log_server.log_records import make_batch
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch
 
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _TICKS = os.sysconf("SC_CLK_TCK")

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.ports import free_port
 from tests.support.services.moto_server import KEY_ID, SECRET, environment
 from tests.support.wait import DEADLINE_S, until

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from edgewater_server.mqtt_broker.mosquitto_config import (
+from edgewater_server.brokers.mqtt_broker.mosquitto_config import (
     MosquittoSettings,
     create_empty_password_file,
     render_mosquitto_config,

@@ -11,8 +11,8 @@ import lake
 from edgewater_server.console import postgres_port
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.remote_access import RemoteAccess
-from edgewater_server.console_users import ConsoleUsers, set_password
-from edgewater_server.listener import open_listener
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving.listener import open_listener
 from lake.snapshot import unwrap_snapshot
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.stores.location import locate_lake

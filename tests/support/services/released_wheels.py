@@ -9,7 +9,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.processes import ROOT
 
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"

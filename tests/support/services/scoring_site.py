@@ -17,7 +17,7 @@ from edgewater.protocol.wire import encode_batch, encode_columns
 from edgewater.status.brokers import LogStatus
 from edgewater.status.decoding import load_status
 from lake.commits import Commits, open_commits
-from stream_jobs.kafka_client import LogClient, LogProducer
+from stream_jobs.kafka.client import LogClient, LogProducer
 from tests.support.processes import edgewater
 from tests.support.wait import DEADLINE_S, until
 

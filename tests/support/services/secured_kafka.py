@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from edgewater_server.kafka.nodes import KafkaCluster, KafkaSettings
-from edgewater_server.kafka.server_properties import KafkaNode
+from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
+from edgewater_server.brokers.kafka.server_properties import KafkaNode
 from tests.support.data.certificates import Authority
 from tests.support.ports import free_port
 

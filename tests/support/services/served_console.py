@@ -12,9 +12,9 @@ from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.remote_access import RemoteAccess
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
-from edgewater_server.listener import open_listener
-from edgewater_server.web_server import WebServer
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving.listener import open_listener
+from edgewater_server.serving.web_server import WebServer
 from tests.support.wait import until
 
 USER = "anna"

@@ -10,7 +10,7 @@ from typing import Any, Protocol, Self
 import lake
 from edgewater import limits
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.kafka_client import LogClient
+from stream_jobs.kafka.client import LogClient
 from tests.support.data.lake_rows import landed_rows
 from tests.support.fakes.bridge_device import ScriptedDevice
 from tests.support.fakes.worker_fakes import readings_message, value_of

@@ -26,12 +26,12 @@ from edgewater_server.alarms.definition.addresses import parse_web_address
 from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.receivers import kafka, mqtt, smtp_client, webhook
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
-from edgewater_server.controller.client import ControllerClient
-from edgewater_server.doctor.collect import _inspect_identity
-from edgewater_server.gateway.client import create_connection
-from stream_jobs.kafka_client.connecting import _build_security_configs, create_client
-from stream_jobs.kafka_connection import KafkaConnection
-from stream_jobs.mqtt_client.connection import MqttConnection
+from edgewater_server.fleet.controller.client import ControllerClient
+from edgewater_server.fleet.gateway.client import create_connection
+from edgewater_server.operations.doctor.collect import _inspect_identity
+from stream_jobs.ingest.mqtt_client.connection import MqttConnection
+from stream_jobs.kafka.client.connecting import _build_security_configs, create_client
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.worker.consuming.faust_source import _create_credentials
 from tests.support.wait import DEADLINE_S, until
 

@@ -11,7 +11,7 @@ from typing import Any
 import lake
 from edgewater.protocol.sharding import shard_of
 from edgewater.protocol.topics import LOG_BATCHES
-from stream_jobs.kafka_client import LogClient, LogProducer, ensure_topics
+from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
 from tests.support.data.lake_rows import landed_rows
 from tests.support.fakes.worker_fakes import expected_rows, readings_message
 from tests.support.processes import Product, edgewater

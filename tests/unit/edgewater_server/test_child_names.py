@@ -11,9 +11,9 @@ from edge_agent.file_import.imports.import_store import ImportStore
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol import wire
 from edgewater.protocol.dedup import PartitionDedup
-from edgewater_server.ca.sensor_passwords import add_sensor
-from edgewater_server.ca.x509 import generate_key
-from edgewater_server.controller.targets import parse_targets
+from edgewater_server.fleet.ca.sensor_passwords import add_sensor
+from edgewater_server.fleet.ca.x509 import generate_key
+from edgewater_server.fleet.controller.targets import parse_targets
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.child_batches import children_body, children_message

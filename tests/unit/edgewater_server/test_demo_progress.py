@@ -3,7 +3,7 @@
 import pytest
 
 from edgewater.status.status_file import StatusFile
-from edgewater_server.demo.run import Demo
+from edgewater_server.operations.demo.run import Demo
 from tests.support.data.statuses import parse_statuses
 
 

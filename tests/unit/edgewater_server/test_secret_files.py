@@ -12,8 +12,8 @@ from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import LoginToken
 from edgewater_server.cli.console import _read_password
 from edgewater_server.console.access import first_user
-from edgewater_server.password_files import read_password_file
-from stream_jobs.kafka_connection import KafkaConnection
+from edgewater_server.serving.password_files import read_password_file
+from stream_jobs.kafka.connection import KafkaConnection
 from tests.support.fakes.identities import TestedAuthority
 
 

@@ -12,9 +12,9 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.receivers import chat, kafka, mqtt, smtp_client, webhook
 from edgewater_server.alarms.receivers.destinations import DestinationBook
 from edgewater_server.stack.absent_secrets import find_absent_secrets
-from stream_jobs.mappings.definition.config import load_mappings
-from stream_jobs.mappings.http_source.access import HttpAccess
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.http_source.access import HttpAccess
+from stream_jobs.ingest.mappings.settings import MappingSettings
 
 SETTINGS = """
 [[mappings]]

@@ -9,8 +9,8 @@ from lake.commits import open_commits
 from stream_jobs import group_lake
 from stream_jobs.failover import LinkReport, decode_report
 from stream_jobs.group_lake import GroupLake, OtherLakeError, check_group_lake, find_refusals
-from stream_jobs.kafka_client.health import ConsumerGroupState, GroupMember
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client.health import ConsumerGroupState, GroupMember
+from stream_jobs.kafka.connection import KafkaConnection
 
 BUCKET = "s3://plant/lake"
 

@@ -14,8 +14,8 @@ from edge_agent.deployments.store import Condition, ReleaseStore
 from edge_agent.functions.starting.fork_server_client import ForkServerClient
 from edge_agent.functions.supervision.deployed_sources import DeployedSource
 from edgewater.protocol.releases import encode_manifest
-from edgewater_server.releases.build import build_release, read_source
-from edgewater_server.releases.differences import find_differences
+from edgewater_server.fleet.releases.build import build_release, read_source
+from edgewater_server.fleet.releases.differences import find_differences
 from tests.support.fakes.deployed_device import PLATFORM, ReleaseServer
 from tests.support.services.function_device import Device
 

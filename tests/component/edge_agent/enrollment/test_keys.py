@@ -8,7 +8,7 @@ import pytest
 
 from edge_agent.enrollment import keys
 from edgewater.errors import StopError
-from edgewater_server.ca.x509 import derive_public_key, extract_request_key
+from edgewater_server.fleet.ca.x509 import derive_public_key, extract_request_key
 from tests.support.required import requires
 
 

@@ -21,7 +21,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.system.clock import ManualClock
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.join_token import JoinToken
-from edgewater_server.ca.authority import ANY_DEVICE
+from edgewater_server.fleet.ca.authority import ANY_DEVICE
 from tests.support.data.spooled import append_batches, batch, open_spool
 from tests.support.fakes.identities import TestedAuthority, route_enrollment_to_new_ca
 

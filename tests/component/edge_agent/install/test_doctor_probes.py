@@ -7,7 +7,7 @@ import pytest
 
 from edge_agent.install.doctor_probes import _probe_openssl, _refuses_deployment_topics, certificate_days_left
 from edgewater.tls.identity import client_context
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
 from tests.support.fakes.identities import DAY_S, TestedAuthority
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto

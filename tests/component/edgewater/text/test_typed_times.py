@@ -24,8 +24,8 @@ from edgewater_server.cli import device_correction, device_removal
 from lake.cli import dead_letters
 from lake.compaction.retention_policy import parse_retention
 from lake.dead_letters import search
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from stream_jobs.worker.settings import WorkerSettings
 
 NOW = datetime(2026, 10, 27, 12, tzinfo=UTC)

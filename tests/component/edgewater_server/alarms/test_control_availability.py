@@ -10,8 +10,8 @@ from edgewater.status.ingest import DevicesStatus, MappingStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.alarms.controls.wanted import TargetKey
 from edgewater_server.status.remote_devices import RemoteDevices
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status import records
 from tests.component.edgewater_server.alarms.test_control_reports import PLUG, Site

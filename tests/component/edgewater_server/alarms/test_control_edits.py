@@ -10,7 +10,7 @@ from edgewater.system.clock import read_utc
 from edgewater_server.alarms.controls import tables
 from edgewater_server.alarms.controls.views import list_controls
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.check.alarms import _describe_abandoned_targets
+from edgewater_server.operations.check.alarms import _describe_abandoned_targets
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from tests.component.edgewater_server.alarms.test_control_loop import Site

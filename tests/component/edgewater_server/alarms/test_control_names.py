@@ -2,9 +2,9 @@
 
 import pytest
 
-from edgewater_server.mqtt_broker.command_topics import CommandTopic
+from edgewater_server.brokers.mqtt_broker.command_topics import CommandTopic
 from lake.commits import open_commits
-from stream_jobs.mappings.decoding.device_owners import list_full_names
+from stream_jobs.ingest.mappings.decoding.device_owners import list_full_names
 from stream_jobs.presence.topic_names import SPELLING_US
 from tests.component.edgewater_server.alarms.test_control_availability import TASMOTA, MappedSite
 from tests.component.edgewater_server.alarms.test_control_loop import Site

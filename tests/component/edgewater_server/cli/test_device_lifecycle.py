@@ -10,10 +10,10 @@ import lake
 from edgewater.cli.main import main
 from edgewater.errors import RejectError
 from edgewater.tls.join_token import JoinToken
-from edgewater_server.ca.local_certificates import CertificateFolders
-from edgewater_server.ca.sensor_passwords import PASSWORDS, add_sensor, read_sensors
-from edgewater_server.ca.x509 import generate_key
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
+from edgewater_server.fleet.ca.local_certificates import CertificateFolders
+from edgewater_server.fleet.ca.sensor_passwords import PASSWORDS, add_sensor, read_sensors
+from edgewater_server.fleet.ca.x509 import generate_key
 from lake.devices.registry import update_registry
 from stream_jobs.presence.expectations import read_expectations
 from tests.component.edgewater_server.alarms import test_service as alarms

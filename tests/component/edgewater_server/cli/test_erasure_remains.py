@@ -16,7 +16,7 @@ from deltalake import DeltaTable
 from edge_agent.file_import.imports.series import decode_series
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
-from edgewater_server.backup.create import back_up
+from edgewater_server.operations.backup.create import back_up
 from lake.commits import Commits, open_commits
 from lake.maintenance.scheduler import Maintenance
 from tests.support.fakes.import_harness import ImportHarness

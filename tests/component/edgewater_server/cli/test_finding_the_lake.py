@@ -115,7 +115,7 @@ def test_controller_reads_the_lake_of_the_settings(monkeypatch: pytest.MonkeyPat
     make_lake("shared")
     configure("shared")
     run_controller = Mock(return_value=0)
-    monkeypatch.setattr("edgewater_server.controller.service.run_controller", run_controller)
+    monkeypatch.setattr("edgewater_server.fleet.controller.service.run_controller", run_controller)
 
     assert main(["controller", "run"]) == 0
     assert run_controller.call_args.args[0].lake == "shared"

@@ -13,7 +13,7 @@ from edgewater import Job
 from edgewater.cli.main import main
 from edgewater.errors import RejectError
 from edgewater.text.name_patterns import FLOOD_AGE_MAX_US
-from edgewater_server.device_list import device_list
+from edgewater_server.console.device_list import device_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.warnings import collect_warnings
 from lake.devices.tombstones import TOMBSTONES_POSITION

@@ -9,14 +9,14 @@ from uuid import uuid4
 import pytest
 from starlette.testclient import TestClient
 
-from edgewater_server import password_files
 from edgewater_server.alarms.controls import requests
 from edgewater_server.console.access import middleware
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.devices import chart_lines
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
 from tests.support.fakes.fake_controls import FakeControls
 from tests.support.wait import DEADLINE_S

@@ -11,9 +11,9 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.console.access.device_moves import SharedHistoryError, describe_replacement
+from edgewater_server.console.users import LIMITED_FILE, read_users, set_password
 from edgewater_server.console.write_api import apply_change
-from edgewater_server.console_users import LIMITED_FILE, read_users, set_password
-from edgewater_server.password_files import hash_password
+from edgewater_server.serving.password_files import hash_password
 from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.devices.selector import Selector

@@ -14,11 +14,11 @@ from python_calamine import CalamineWorkbook
 from starlette.testclient import TestClient
 
 from edgewater.file_formats import FileOptions, Plan, plan_file, read_batches
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.output.output_formats import format_duration

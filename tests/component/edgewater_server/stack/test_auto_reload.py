@@ -23,18 +23,18 @@ from edgewater.status.ingest import MappingStatus
 from edgewater.system.shared_files import last_good_files
 from edgewater.system.shared_files.last_good_files import version_of
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.check.saved_settings import check_file
-from edgewater_server.check.settings import check_settings
-from edgewater_server.gateway.call_rules import read_call_rules
+from edgewater_server.fleet.gateway.call_rules import read_call_rules
+from edgewater_server.operations.check.saved_settings import check_file
+from edgewater_server.operations.check.settings import check_settings
+from edgewater_server.serving.supervisor import Service, Supervisor
 from edgewater_server.stack import watched_files
 from edgewater_server.stack.auto_reload import AutoReloader
 from edgewater_server.stack.kept_versions import KeptVersions
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import Stack
 from edgewater_server.stack.watched_files import FunctionFile, JobFile, WatchedFile
-from edgewater_server.supervisor import Service, Supervisor
+from stream_jobs.ingest.mappings.definition.config import load_mappings
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.mappings.definition.config import load_mappings
 from tests.support.data.statuses import make_function_entry
 from tests.support.faults.failing_files import watch_files
 from tests.support.faults.power_disk import PowerDisk

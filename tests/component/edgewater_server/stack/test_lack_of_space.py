@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack.memory_copies import create_memory_folder, remove_memory_folder
 from edgewater_server.stack.stack import Stack
-from edgewater_server.supervisor import Service
 from lake.commits import open_commits
 
 _SILENT = ["sh", "-c", "exec sleep 3600"]

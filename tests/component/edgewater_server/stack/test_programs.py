@@ -11,12 +11,12 @@ from edgewater.status.base import Status
 from edgewater.status.jobs import WorkerStatus
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater.system.shared_files.last_good_files import copy_path
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack.settings_file import SettingsFile
 from edgewater_server.stack.stack import StackAddresses
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
 from edgewater_server.stack.watched_files import Program
-from edgewater_server.supervisor import Service
 from tests.support.data.statuses import make_function_entry
 from tests.support.wait import until
 

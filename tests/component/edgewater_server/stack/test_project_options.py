@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from edgewater.errors import StopError
+from edgewater_server.serving.supervisor import Service, Supervisor
 from edgewater_server.stack.up_options import UpOptions, apply_project, classify_files, reread_project
 from edgewater_server.stack_files.configuration import StackConfig
-from edgewater_server.supervisor import Service, Supervisor
 from tests.support.wait import until
 
 FILE = Path("edgewater.toml")

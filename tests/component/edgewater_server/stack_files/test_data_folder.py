@@ -15,8 +15,8 @@ from edge_agent.spool_file import SpoolFile
 from edgewater.errors import StopError
 from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.tls.identity_files import KEY, make_staging_folder
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.local_certificates import CertificateFolders
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.local_certificates import CertificateFolders
 from edgewater_server.stack_files.data_folder import get_device_name, ignore_data_in_git, remember_device_name
 from tests.support.data.backups import DATA, back_up, make_stack, run_command
 from tests.support.git import stage_everything

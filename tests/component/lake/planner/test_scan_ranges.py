@@ -11,7 +11,7 @@ from pyarrow.fs import LocalFileSystem
 
 import lake
 from edgewater.errors import LimitError, RejectError, StopError
-from edgewater_server.console_users import set_password
+from edgewater_server.console.users import set_password
 from lake.commits import open_commits
 from lake.planner import scan_ranges
 from lake.planner.scans import prepare_scan_ranges

@@ -14,7 +14,7 @@ from edge_agent.cli.import_target import find_import_target
 from edgewater.cli.dispatch import command_parser
 from edgewater.system.processes.process_state import read_process_start
 from stream_jobs.cli.jobs import _build_worker_settings
-from stream_jobs.log_address import resolve_bootstrap_servers
+from stream_jobs.kafka.log_address import resolve_bootstrap_servers
 
 DEFAULT = "127.0.0.1:9092"
 SITE_LOG = "127.0.0.1:4711"

@@ -18,19 +18,19 @@ from edgewater.protocol.dedup import PartitionDedup
 from edgewater.protocol.fixed_phrases import describe_line
 from edgewater.protocol.wire import encode_close
 from edgewater.system.clock import ManualClock
-from edgewater_server.mqtt_broker.enrollment_list import EnrollmentList
-from edgewater_server.mqtt_broker.settings import MqttSettings
+from edgewater_server.brokers.mqtt_broker.enrollment_list import EnrollmentList
+from edgewater_server.brokers.mqtt_broker.settings import MqttSettings
 from lake.commits import open_commits
 from lake.tables.aggregate import add_minutes
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import earlier_steps
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.loader import load_job
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.enrolled_devices import ENROLLMENT_FILE, EnrollmentFile
-from stream_jobs.mappings.message_handler import MappingMessageHandler
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
 from stream_jobs.worker.consuming.record_buffer import ConsumedRecord
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
 from tests.support.data.keyed_steps import catch_up, start_steps

@@ -11,8 +11,8 @@ from lake.devices.erasure import erase_device
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOSTS_FILE, Host
 from stream_jobs.hosting import tombstone_copier
 from stream_jobs.hosting.tombstone_copier import TombstoneCopier
-from stream_jobs.mappings.erasure_notes import ErasureNotes, request_copy
-from stream_jobs.mappings.stack_journal import JOURNAL_FOLDER
+from stream_jobs.ingest.mappings.erasure_notes import ErasureNotes, request_copy
+from stream_jobs.ingest.mappings.stack_journal import JOURNAL_FOLDER
 from tests.support.wait import until
 
 

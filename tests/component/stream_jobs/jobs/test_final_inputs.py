@@ -5,7 +5,7 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.system.shared_files import last_good_files
 from edgewater.testing import JobKit
-from edgewater_server.check.jobs import check_jobs
+from edgewater_server.operations.check.jobs import check_jobs
 from lake.commits import open_commits
 from stream_jobs.engine.registration import register_job
 from stream_jobs.jobs.loader import load_job

@@ -21,11 +21,11 @@ from edgewater_server.alarms.definition.config_types import Receiver
 from edgewater_server.alarms.definition.controls import Control
 from edgewater_server.alarms.delivery.delivery_queue import NotificationSender
 from edgewater_server.alarms.receivers.notification import SENT, Notification, Outcome
-from stream_jobs.mappings.dead_letter_encoder import DeadLetterEncoder
-from stream_jobs.mappings.definition.config import load_mappings
-from stream_jobs.mappings.definition.topic_patterns import topic_matches
-from stream_jobs.mappings.liveness.activity import DeviceActivity
-from stream_jobs.mappings.message_handler import MappingMessageHandler
+from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
+from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.definition.topic_patterns import topic_matches
+from stream_jobs.ingest.mappings.liveness.activity import DeviceActivity
+from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.property.controls.plant import Reading
 from tests.property.controls.real_server import RealServer

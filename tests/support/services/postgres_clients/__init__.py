@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.compilers import missing_jdk
 from tests.support.services.old_clients import fetch_once
 

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from edgewater_server.kafka.jars import cache_dir, java_command
+from edgewater_server.brokers.kafka.jars import cache_dir, java_command
 from tests.support.services.old_clients import fetch_once
 
 __all__ = ["SparkTable", "missing_spark", "read_with_spark"]

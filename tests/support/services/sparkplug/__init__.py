@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from edgewater_server.kafka.jars import cache_dir
+from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.services.old_clients import fetch_once
 
 __all__ = ["NODE_SCRIPT", "aiospb_folder", "encode_field", "encode_metric", "encode_payload", "missing_aiospb"]

@@ -17,13 +17,13 @@ from edgewater.errors import SettingsError
 from edgewater.protocol import call_messages
 from edgewater.protocol.call_messages import Call, Offer
 from edgewater.protocol.load_balancing import CALL_STRATEGIES, Endpoint, create_call_balancer
-from edgewater_server.gateway.call_rules import LOCAL, CallRule, find_call_rule, read_call_rules
-from edgewater_server.gateway.circuit_breaker import CircuitBreaker
-from edgewater_server.gateway.device_client import ReceivedOffer
-from edgewater_server.gateway.router import CallRequest, CallRouter
-from edgewater_server.gateway.service import run_gateway
-from edgewater_server.gateway.settings import GatewaySettings
-from edgewater_server.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, build_rules
+from edgewater_server.fleet.gateway.call_rules import LOCAL, CallRule, find_call_rule, read_call_rules
+from edgewater_server.fleet.gateway.circuit_breaker import CircuitBreaker
+from edgewater_server.fleet.gateway.device_client import ReceivedOffer
+from edgewater_server.fleet.gateway.router import CallRequest, CallRouter
+from edgewater_server.fleet.gateway.service import run_gateway
+from edgewater_server.fleet.gateway.settings import GatewaySettings
 
 
 @pytest.mark.parametrize("strategy", CALL_STRATEGIES)

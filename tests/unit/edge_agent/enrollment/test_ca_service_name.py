@@ -18,11 +18,11 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.tls.enrollment_messages import CertificateGrant, encode
 from edgewater.tls.identity_files import RENEWAL
 from edgewater.tls.join_token import JoinToken
-from edgewater_server.ca.https_server import CaServer
-from edgewater_server.ca.local_certificates import CertificateFolders
-from edgewater_server.ca.server_certificate import CaServerCertificate
-from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.x509 import generate_key
+from edgewater_server.fleet.ca.https_server import CaServer
+from edgewater_server.fleet.ca.local_certificates import CertificateFolders
+from edgewater_server.fleet.ca.server_certificate import CaServerCertificate
+from edgewater_server.fleet.ca.settings import CaSettings
+from edgewater_server.fleet.ca.x509 import generate_key
 from tests.support.data.certificates import Authority
 from tests.support.fakes.identities import TestedAuthority, request_for
 

@@ -12,7 +12,7 @@ from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.join_token import JoinToken
 from edgewater.tls.login_token import LoginToken
-from edgewater_server.ca.x509 import generate_key
+from edgewater_server.fleet.ca.x509 import generate_key
 from tests.support.fakes.identities import DAY_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 
 

@@ -17,7 +17,7 @@ from edgewater.system.clock import ManualClock
 from edgewater.tls.enrollment_messages import CertificateGrant
 from edgewater.tls.identity import read_certificate_info
 from edgewater.tls.identity_files import JOINED, STANDBY_BROKERS
-from edgewater_server.ca.join_token import create_join_commands
+from edgewater_server.fleet.ca.join_token import create_join_commands
 from tests.support.fakes.identities import route_enrollment_to_new_ca
 
 

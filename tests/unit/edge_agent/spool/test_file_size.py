@@ -7,7 +7,7 @@ import pytest
 
 from edge_agent.spool.spool import SpoolSettings
 from edgewater.errors import StopError
-from edgewater_server.ca import database
+from edgewater_server.fleet.ca import database
 from tests.support.data.spooled import append_batches, batch, open_spool
 
 

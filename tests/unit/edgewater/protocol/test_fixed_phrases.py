@@ -3,7 +3,7 @@
 import pytest
 
 from edgewater.protocol import fixed_phrases
-from stream_jobs.mappings.formats.line_protocol import PRECISIONS_NS
+from stream_jobs.ingest.mappings.formats.line_protocol import PRECISIONS_NS
 
 
 def test_written_phrases_are_those_of_earlier_releases():

@@ -8,7 +8,7 @@ from edgewater.errors import RejectError
 from edgewater.file_formats.reading.local_times import parse_timezone
 from edgewater.system.time_zones import check_timezone, resolve_timezone
 from edgewater.system.zone_rules import load_zone
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 
 
 @pytest.mark.parametrize("name", ["Europe/Berlin", "europe/berlin", "EUROPE/BERLIN"])

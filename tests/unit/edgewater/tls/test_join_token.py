@@ -14,12 +14,12 @@ from edgewater.cli.dispatch import command_parser
 from edgewater.errors import DecodeError, RejectError, SettingsError, StopError
 from edgewater.tls.identity import client_context, read_certificate_info
 from edgewater.tls.join_token import JoinToken
-from edgewater_server.ca.authority import ANY_DEVICE
-from edgewater_server.ca.https_server import CaServer
-from edgewater_server.ca.join_token import create_join_commands
-from edgewater_server.ca.server_certificate import CaServerCertificate
-from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.x509 import generate_key
+from edgewater_server.fleet.ca.authority import ANY_DEVICE
+from edgewater_server.fleet.ca.https_server import CaServer
+from edgewater_server.fleet.ca.join_token import create_join_commands
+from edgewater_server.fleet.ca.server_certificate import CaServerCertificate
+from edgewater_server.fleet.ca.settings import CaSettings
+from edgewater_server.fleet.ca.x509 import generate_key
 from tests.support.fakes.board_clocks import BoardClocks
 from tests.support.fakes.identities import DAY_S, LIFE_S, TestedAuthority, request_for, route_enrollment_to_new_ca
 

@@ -11,7 +11,7 @@ from edgewater_server.alarms.calls.attempt import RunResult
 from edgewater_server.alarms.calls.table import build_call_rows, load_relevant_calls
 from edgewater_server.alarms.tracking.table import CALLS
 from edgewater_server.alarms.tracking.tracker import AlarmRecord
-from edgewater_server.check.call_receivers import describe_competing_calls
+from edgewater_server.operations.check.call_receivers import describe_competing_calls
 from lake.commits import open_commits
 from tests.support.fakes.called_plant import BROKEN, DONE, OFFLINE, SAFE, UNKNOWN, VALVE, Plant
 

@@ -14,9 +14,9 @@ from edgewater_server.cli.brokers import add_kafka_commands, add_mqtt_commands
 from edgewater_server.cli.ca import add_ca_commands
 
 WORK = (
-    "edgewater_server.mqtt_broker.service.run", "edgewater_server.kafka.nodes.run",
-    "edgewater_server.kafka.jars.fetch_jars",
-    "edgewater_server.ca.service.run",
+    "edgewater_server.brokers.mqtt_broker.service.run", "edgewater_server.brokers.kafka.nodes.run",
+    "edgewater_server.brokers.kafka.jars.fetch_jars",
+    "edgewater_server.fleet.ca.service.run",
 )  # fmt: skip
 """The functions that the commands below call."""
 

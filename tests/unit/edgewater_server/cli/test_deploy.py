@@ -13,8 +13,8 @@ from edgewater.cli.login_folder import get_login_folder
 from edgewater.cli.main import main
 from edgewater.errors import RetryError
 from edgewater_server.cli import rollout_progress
-from edgewater_server.controller import client
-from edgewater_server.controller.api_types import (
+from edgewater_server.fleet.controller import client
+from edgewater_server.fleet.controller.api_types import (
     ChangeResult,
     ConfigValue,
     Counters,
@@ -26,7 +26,7 @@ from edgewater_server.controller.api_types import (
     Target,
     TargetDevice,
 )
-from edgewater_server.releases.resolver import WheelResolver
+from edgewater_server.fleet.releases.resolver import WheelResolver
 from tests.support.data.wheels import build_wheel
 
 HOSTILE = "KeyError\x1b[2J\x9b\u202e\nforged"

@@ -12,9 +12,9 @@ import pytest
 from edgewater.errors import SettingsError, StopError
 from edgewater.status.brokers import KafkaStatus
 from edgewater.status.status_file import StatusFile
+from edgewater_server.brokers.kafka.nodes import KafkaSettings
 from edgewater_server.cli.brokers import add_kafka_commands
 from edgewater_server.cli.kafka_daemon import read_cluster_status, start_cluster, stop_cluster
-from edgewater_server.kafka.nodes import KafkaSettings
 from edgewater_server.stack_files.data_directory import find_lock_holder
 from tests.support.wait import DEADLINE_S, until
 

@@ -7,9 +7,9 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater.errors import SettingsError
+from edgewater_server.brokers.log_server.server import get_advertised_host
+from edgewater_server.brokers.log_server.settings import LogSettings, check_settings
 from edgewater_server.cli.log_server import add_log_commands
-from edgewater_server.log_server.server import get_advertised_host
-from edgewater_server.log_server.settings import LogSettings, check_settings
 
 
 def parse(*words: str | Path) -> argparse.Namespace:

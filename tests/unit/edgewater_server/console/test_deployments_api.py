@@ -8,11 +8,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import RejectError, RetryError
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from tests.support.fakes.fake_controller import install_fake_controller
 
 PASSWORD = "plum kettle north"  # noqa: S105 - test data

@@ -4,10 +4,10 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import SettingsError
-from edgewater_server.check.settings import check_settings
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.map_tiles import parse_map_tiles
 from edgewater_server.console.monitoring.status_poller import StatusPoller
+from edgewater_server.operations.check.settings import check_settings
 from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 

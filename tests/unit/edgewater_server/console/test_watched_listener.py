@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from edgewater_server.console import watched_listener
 from edgewater_server.console.watched_listener import UNUSED_S, WatchedListener
-from edgewater_server.listener import open_listener
+from edgewater_server.serving.listener import open_listener
 
 
 def test_client_that_the_event_loop_accepts_counts_as_a_use(monkeypatch):

@@ -11,8 +11,8 @@ from edgewater.errors import StopError
 from edgewater.settings.loading import load_settings
 from edgewater.settings.sections import import_settings_class
 from edgewater.status.decoding import parse_status
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack.up import UpCommand, UpOptions
-from edgewater_server.supervisor import Service
 from tests.support.data.statuses import make_function_entry
 
 URL = "mqtt://plant:Sesame4711@127.0.0.1:2"

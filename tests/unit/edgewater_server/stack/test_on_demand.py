@@ -11,18 +11,18 @@ import pytest
 
 from edgewater.status.services import ConsoleStatus
 from edgewater.system.processes.process_state import read_process_start
-from edgewater_server.listener import open_listener
+from edgewater_server.serving.listener import open_listener
+from edgewater_server.serving.supervisor import Service, Supervisor
 from edgewater_server.stack.on_demand import start_on_demand
 from edgewater_server.stack_files.data_directory import find_free_ports
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.report import build_status_report
-from edgewater_server.supervisor import Service, Supervisor
 from tests.support.wait import DEADLINE_S, until
 
 HOST = "127.0.0.1"
 ECHO = """
 import sys
-from edgewater_server.listener import open_listener, take_inherited_listener
+from edgewater_server.serving.listener import open_listener, take_inherited_listener
 
 print("started")
 listener = take_inherited_listener() or open_listener("127.0.0.1", int(sys.argv[1]))

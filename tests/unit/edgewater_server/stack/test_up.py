@@ -24,15 +24,15 @@ from edgewater.status.ingest import BridgeStatus
 from edgewater.status.status_file import StatusFile, read_status
 from edgewater.system.network.listen_addresses import client_host
 from edgewater.system.processes.allocators import get_allocator_variables
-from edgewater_server.ca.database import DATABASE
 from edgewater_server.cli.up import add_up_command
+from edgewater_server.fleet.ca.database import DATABASE
+from edgewater_server.serving.supervisor import Service
 from edgewater_server.stack.live_alerts import LiveAlerts
 from edgewater_server.stack.loaded_items import check_functions_loaded
 from edgewater_server.stack.remote_devices import RemoteDeviceAccess
 from edgewater_server.stack.settings_check import check_bucket
 from edgewater_server.stack.stack import Stack, StackAddresses, StackConfig, is_loopback
 from edgewater_server.stack.up import UpCommand, UpOptions, name_job_workers
-from edgewater_server.supervisor import Service
 from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
 
 

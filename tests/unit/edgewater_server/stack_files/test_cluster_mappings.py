@@ -8,7 +8,7 @@ import pytest
 from edgewater.errors import SettingsError
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.check.project import check_project
+from edgewater_server.operations.check.project import check_project
 from edgewater_server.stack.up_options import UpOptions
 from edgewater_server.stack_files.cluster_mappings import check_cluster_mappings
 from stream_jobs.cluster.hosts import HOSTS_FILE, Host

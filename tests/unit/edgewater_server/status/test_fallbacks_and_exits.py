@@ -7,7 +7,7 @@ import pytest
 
 from edge_agent.install.doctor_checks import evaluate_device
 from edgewater.protocol.health_reports import make_report
-from edgewater_server.device_list import _describe_problem
+from edgewater_server.console.device_list import _describe_problem
 from edgewater_server.status.presence_lists import merge_entries
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.unit.edge_agent.install.test_doctor_checks import WELL

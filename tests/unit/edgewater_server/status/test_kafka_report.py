@@ -8,9 +8,9 @@ from edgewater.protocol.shard_tables import first_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_SHARDS, LOG_TABLES
 from edgewater_server.status.kafka_report import LISTED_MAX, VOTER_LATE_S, build_cluster_report
 from edgewater_server.status.kafka_report_text import format_cluster_report
-from stream_jobs.bridge.assignors import assign_whole_partitions
-from stream_jobs.kafka_client import BRIDGE_GROUP
-from stream_jobs.kafka_client.health import (
+from stream_jobs.ingest.bridge.assignors import assign_whole_partitions
+from stream_jobs.kafka.client import BRIDGE_GROUP
+from stream_jobs.kafka.client.health import (
     BrokerNode,
     ConsumerGroupState,
     GroupMember,

@@ -11,8 +11,8 @@ from edgewater.cli.main import main
 from edgewater.settings.unmatched_names import DOES_NOT_EXIST, UnmatchedName
 from edgewater.status.jobs import WorkerStatus
 from edgewater.status.status_file import StatusFile
-from edgewater_server.doctor.evidence import SecurityEvidence
-from edgewater_server.doctor.owasp_grades import WEAK, grade_deployment
+from edgewater_server.operations.doctor.evidence import SecurityEvidence
+from edgewater_server.operations.doctor.owasp_grades import WEAK, grade_deployment
 from edgewater_server.stack.live_alerts import GRACE_PERIODS_S, ConditionWatch
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.report import build_status_report

@@ -18,7 +18,7 @@ from stream_jobs.checkpoints.records import (
 )
 from stream_jobs.checkpoints.restore import restore_partition
 from stream_jobs.checkpoints.truncation_check import read_verified
-from stream_jobs.kafka_client import LogChangedError
+from stream_jobs.kafka.client import LogChangedError
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient
 
 EPOCH = (200_000_000 << 32) | 7

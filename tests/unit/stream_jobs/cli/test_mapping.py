@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from edgewater.cli.main import main
-from stream_jobs.mappings.definition.config import KEYS
-from stream_jobs.mappings.definition.presets import PRESETS
+from stream_jobs.ingest.mappings.definition.config import KEYS
+from stream_jobs.ingest.mappings.definition.presets import PRESETS
 
 ROOT = Path(__file__).resolve().parents[4]
 CONFIG = """

@@ -7,7 +7,7 @@ from edgewater.cli.main import main
 from edgewater.protocol.shard_tables import ShardTable, encode_table, first_table, next_shard_table
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.system.clock import ManualClock
-from stream_jobs import kafka_client
+from stream_jobs.kafka import client as kafka_client
 from tests.support.fakes.fake_log import FakeLog, FakeLogClient, FakeLogProducer
 from tests.support.fakes.worker_fakes import readings_message
 

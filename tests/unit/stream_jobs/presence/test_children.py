@@ -10,7 +10,7 @@ from edgewater.limits import CHILDREN_MAX
 from edgewater.protocol import wire
 from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.topics import batch_topic
-from stream_jobs.bridge.service import BridgeService
+from stream_jobs.ingest.bridge.service import BridgeService
 from stream_jobs.presence.expectations import Expectations
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.support.data.child_batches import children_message

@@ -17,14 +17,14 @@ from edgewater.protocol.health_reports import make_report
 from edgewater.protocol.streams import IMPORTED
 from edgewater.protocol.topics import batch_topic, hello_topic
 from edgewater.system.clock import ManualClock
-from edgewater_server.backup.create import _copy_own_files
+from edgewater_server.operations.backup.create import _copy_own_files
 from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.reader import observe_stack
 from edgewater_server.status.warnings import collect_warnings
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
-from stream_jobs.mqtt_client.packets import Publish
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
+from stream_jobs.ingest.mqtt_client.packets import Publish
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status.presence_files import PresenceFiles
 from tests.support.fakes.bridge_harness import BridgeHarness

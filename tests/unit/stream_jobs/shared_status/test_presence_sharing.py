@@ -8,7 +8,7 @@ import pytest
 from edgewater.errors import StopError
 from edgewater.protocol.sharding import shard_of
 from edgewater.system.clock import ManualClock
-from stream_jobs.kafka_client import status_topic
+from stream_jobs.kafka.client import status_topic
 from stream_jobs.presence.tracker import PresenceRecord, PresenceTracker
 from stream_jobs.shared_status import presence_sharing as sharing
 from stream_jobs.shared_status.log_clock import LogClock

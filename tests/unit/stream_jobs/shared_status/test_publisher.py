@@ -16,7 +16,7 @@ from edgewater.system.clock import ManualClock
 from edgewater_server.status.observation import StackObservation
 from edgewater_server.status.warnings import collect_warnings
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.connection import KafkaConnection
 from stream_jobs.shared_status import publisher as publisher_module
 from stream_jobs.shared_status import records
 from stream_jobs.shared_status.publisher import DeviceList, StatusPublisher

@@ -20,7 +20,7 @@ from stream_jobs.checkpoints.records import (
     encode_checkpoint,
     retained_positions,
 )
-from stream_jobs.kafka_client import LogChangedError, LogRecord
+from stream_jobs.kafka.client import LogChangedError, LogRecord
 from stream_jobs.worker.log_trimming import INTERVAL_S, LogTrimmer, RetentionBound, find_retention_bound
 from stream_jobs.worker.maintenance_thread import MaintenanceThread
 from tests.support.wait import until

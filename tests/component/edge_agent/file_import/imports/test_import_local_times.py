@@ -12,8 +12,8 @@ import pytest
 from edgewater.file_formats import FileOptions, FilePosition, Question
 from edgewater.file_formats.plan import TimePlan
 from edgewater.file_formats.reading import row_source
-from stream_jobs.mappings.history.mapped_file import open_mapped_file
-from stream_jobs.mappings.history.recording_times import RecordingTimes
+from stream_jobs.ingest.mappings.history.mapped_file import open_mapped_file
+from stream_jobs.ingest.mappings.history.recording_times import RecordingTimes
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 CHANGE = datetime(2025, 10, 26, 1, tzinfo=UTC)

@@ -11,10 +11,10 @@ import pytest
 from edgewater.errors import SettingsError, StopError
 from edgewater.file_formats import Question
 from edgewater.file_formats.reading import row_source
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import load_mappings
-from stream_jobs.mappings.history import messages
-from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import load_mappings
+from stream_jobs.ingest.mappings.history import messages
+from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 AT_S = 1_767_225_600

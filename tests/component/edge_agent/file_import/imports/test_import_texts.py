@@ -9,7 +9,7 @@ import xlsxwriter
 
 from edgewater.errors import SettingsError
 from edgewater.file_formats import FileOptions, plan_file, plan_to_arguments
-from stream_jobs.mappings.history.mapped_file import open_line_protocol
+from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 CARDS = ["0004417265", "0000E123", "0E123456", "1.10", "Off", "1,250", "-999", "none", "7"]

@@ -7,7 +7,7 @@ import pytest
 
 from edgewater.cli.main import main
 from edgewater_server.alarms.controls.tables import Source, State, TargetRecord, build_control_rows
-from edgewater_server.check.alarms import check_alarms
+from edgewater_server.operations.check.alarms import check_alarms
 from lake.devices.registry import update_registry
 from lake.tables.own_tables import CONTROLS
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings

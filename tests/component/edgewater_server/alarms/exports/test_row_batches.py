@@ -21,7 +21,7 @@ from edgewater_server.alarms.receivers import kafka_rows, mqtt_rows, row_batch
 from edgewater_server.alarms.receivers.kept_connection import KeptConnection
 from edgewater_server.alarms.service import AlarmService
 from lake.output.output_formats import list_json_columns
-from stream_jobs.mqtt_client.packets import PacketBuffer
+from stream_jobs.ingest.mqtt_client.packets import PacketBuffer
 from tests.component.edgewater_server.alarms.test_service import HOT, AlarmSetup, readings
 from tests.support.services.log_thread import log_thread
 from tests.support.services.mqtt_client import MqttClient

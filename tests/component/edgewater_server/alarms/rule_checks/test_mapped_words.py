@@ -10,11 +10,11 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.rules_file import RulesFile
 from edgewater_server.alarms.rule_checks.mapped_words import check_mapped_words
 from edgewater_server.alarms.rule_checks.rule_watch import RuleWatch
-from edgewater_server.check.alarms import check_alarms
+from edgewater_server.operations.check.alarms import check_alarms
 from lake.commits import open_commits
 from lake.tables.schema import READINGS_TEXT
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from tests.component.edgewater_server.alarms.rule_checks.test_coverage import rows_of
 
 BOILERS = 'topic = "plant/+"\ndevice = "boiler-{1}"\nvalues = { stopped = 0, off = 2 }\n'

@@ -4,7 +4,7 @@ import msgspec
 
 from edgewater_server.alarms.service import AlarmService
 from edgewater_server.alarms.silence import ingest_status
-from edgewater_server.check.alarms import check_alarms
+from edgewater_server.operations.check.alarms import check_alarms
 from lake.commits import open_commits
 from stream_jobs.cluster.hosts import HOSTS_FILE, Host
 from stream_jobs.presence.tracker import PresenceRecord

@@ -11,10 +11,10 @@ import pytest
 from edgewater_server.alarms.silence import ingest_status
 from edgewater_server.status.observation import StackObservation
 from lake.commits import Commits
-from stream_jobs.mappings.definition.config import parse_mappings
-from stream_jobs.mappings.liveness.activity import DeviceActivity
-from stream_jobs.mappings.service import MappingService
-from stream_jobs.mappings.settings import MappingSettings
+from stream_jobs.ingest.mappings.definition.config import parse_mappings
+from stream_jobs.ingest.mappings.liveness.activity import DeviceActivity
+from stream_jobs.ingest.mappings.service import MappingService
+from stream_jobs.ingest.mappings.settings import MappingSettings
 from tests.property.alarms.world import open_lake
 from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.probe_plant import MINUTE, Plant

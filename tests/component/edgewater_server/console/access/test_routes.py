@@ -21,14 +21,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import RejectError
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.routes import LIMITED_PAGES, ROUTES, Audience
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import fleet_summary, pacing, panels
 from edgewater_server.console.device_data import device_list
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.file_checksums import DamagedFileError

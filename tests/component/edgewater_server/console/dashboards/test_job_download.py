@@ -11,13 +11,13 @@ import pytest
 from python_calamine import CalamineWorkbook
 from starlette.testclient import TestClient
 
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import job_panels
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.sql import query_api
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from stream_jobs.engine.registration import register_job

@@ -7,13 +7,13 @@ from zoneinfo import ZoneInfo
 import pytest
 from starlette.testclient import TestClient
 
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import panel_download, panels
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.sql import excel_download
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.query.errors import QueryTimeoutError

@@ -11,14 +11,14 @@ import pytest
 from starlette.testclient import TestClient
 
 import lake
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator, get_required_role
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.dashboards import pacing, panels, store
 from edgewater_server.console.dashboards.document import VERSION
 from edgewater_server.console.dashboards.routes import list_dashboard_routes
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.tables.aggregate import partials_from
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.wait import DEADLINE_S, until

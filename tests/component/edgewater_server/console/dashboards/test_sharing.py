@@ -13,7 +13,6 @@ from python_calamine import CalamineWorkbook
 from starlette.testclient import TestClient
 
 from edgewater.errors import RetryError
-from edgewater_server import password_files
 from edgewater_server.alarms.tracking.table import ALARMS, SCHEMA
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
@@ -21,7 +20,8 @@ from edgewater_server.console.dashboards import fleet_summary, pacing, panels
 from edgewater_server.console.devices import readings_download
 from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.sql import query_api
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from tests.component.edgewater_server.console.dashboards.test_reading_kinds import START_S, by_device, make_rows, write

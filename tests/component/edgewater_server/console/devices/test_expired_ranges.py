@@ -12,13 +12,13 @@ from python_calamine import CalamineWorkbook
 from starlette.testclient import TestClient
 
 import lake
-from edgewater_server import password_files
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.device_data.stream_columns import query_stream_columns
 from edgewater_server.console.devices import download_queries
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
 

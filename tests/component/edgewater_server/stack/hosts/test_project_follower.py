@@ -34,9 +34,9 @@ from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.failover import LinkWatchdog, select_able_members
 from stream_jobs.hosting import process
 from stream_jobs.hosting.job_retention import read_job_retention
+from stream_jobs.ingest.mappings.standby.links import MappingLinks
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.lake_probe import LakeProbe
-from stream_jobs.mappings.standby.links import MappingLinks
 from stream_jobs.worker.settings import WorkerSettings
 from tests.support.data.keyed_steps import StepHarness, catch_up, table_of
 

@@ -14,13 +14,13 @@ from edge_agent.install.steps import write_file
 from edgewater.cli.main import main
 from edgewater.system.files.durable_folders import make_folder
 from edgewater.tls.identity_files import replace_file
-from edgewater_server.ca.sensor_passwords import add_sensor
-from edgewater_server.log_server.batches import validate_batch
+from edgewater_server.brokers.log_server.batches import validate_batch
+from edgewater_server.fleet.ca.sensor_passwords import add_sensor
 from lake.stores import paths
 from lake.stores.storage import DirectoryStorage
 from lake.tables.staging import PositionUpdate, stage
 from lake.transaction_log.records import INLINE_STATE_BYTES_MAX
-from tests.unit.edgewater_server.log_server.log_records import make_batch, make_partition
+from tests.unit.edgewater_server.brokers.log_server.log_records import make_batch, make_partition
 
 
 class Disk:

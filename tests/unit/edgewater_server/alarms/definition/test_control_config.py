@@ -7,7 +7,7 @@ import pytest
 from edgewater.errors import RejectError, SettingsError
 from edgewater.settings.toml_file import TomlFile
 from edgewater_server.alarms.definition.config import AlarmConfig
-from edgewater_server.check.alarms import check_alarms
+from edgewater_server.operations.check.alarms import check_alarms
 from edgewater_server.stack.absent_secrets import find_absent_secrets
 from edgewater_server.stack.hosts.project_follower import compute_project_digests
 from edgewater_server.stack.settings_file import read_settings

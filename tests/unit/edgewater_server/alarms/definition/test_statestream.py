@@ -4,8 +4,8 @@ import pytest
 
 from edgewater_server.alarms.definition.statestream import StatestreamDevices
 from lake.devices.selector import ALL, parse_selector
-from stream_jobs.mappings.definition.topic_patterns import NameTemplate, to_device_name
-from stream_jobs.mappings.learning.statestream import make_statestream_keys
+from stream_jobs.ingest.mappings.definition.topic_patterns import NameTemplate, to_device_name
+from stream_jobs.ingest.mappings.learning.statestream import make_statestream_keys
 
 GUIDE = {"name": "home", "topic": "statestream/+/+/state", "device": "home", "reading": "{1}.{2}"}
 

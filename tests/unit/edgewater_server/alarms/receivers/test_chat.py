@@ -11,7 +11,7 @@ import pytest
 from edgewater_server.alarms.receivers import apprise_log, chat
 from edgewater_server.alarms.receivers.failures import RetryLaterError, UnconfirmedError
 from edgewater_server.alarms.receivers.notification import COUNTED, SENT
-from edgewater_server.check.alarms import check_alarms
+from edgewater_server.operations.check.alarms import check_alarms
 from tests.support.ports import free_port
 from tests.support.services.receivers import load_receiver, message, send, web_server
 from tests.support.wait import until

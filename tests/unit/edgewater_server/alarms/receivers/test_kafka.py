@@ -8,7 +8,7 @@ import pytest
 from edgewater.errors import StopError
 from edgewater_server.alarms.receivers import kafka
 from edgewater_server.alarms.receivers.failures import UnconfirmedError
-from stream_jobs.kafka_client.kafka_python import kafka_errors, translate_error
+from stream_jobs.kafka.client.kafka_python import kafka_errors, translate_error
 from tests.support.services.receivers import load_receiver, message, send
 
 RECEIVER = SimpleNamespace(

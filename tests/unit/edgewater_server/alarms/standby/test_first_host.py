@@ -12,8 +12,8 @@ from edgewater_server.alarms.standby.ownership import Role
 from edgewater_server.alarms.standby.preference import FirstHostPreference
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE, HOSTS_FILE, Host
 from stream_jobs.failover import LinkWatchdog, decode_report, select_able_members
-from stream_jobs.kafka_client import GroupAssignment
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import GroupAssignment
+from stream_jobs.kafka.connection import KafkaConnection
 
 HOSTS = ("first", "b", "c")
 

@@ -10,8 +10,8 @@ from edgewater_server.alarms.standby import group_ownership
 from edgewater_server.alarms.standby.group_ownership import JOIN_TIMEOUT_S, GroupOwnership
 from edgewater_server.alarms.standby.ownership import ChainedOwnership, FileOwnership, Role
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
-from stream_jobs.kafka_client import GroupAssignment
-from stream_jobs.kafka_connection import KafkaConnection
+from stream_jobs.kafka.client import GroupAssignment
+from stream_jobs.kafka.connection import KafkaConnection
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import RejectError
-from edgewater_server import password_files
 from edgewater_server.console.access import audit, auth
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from lake.commits import open_commits
 
 WORDS = "plum kettle north"

@@ -15,15 +15,15 @@ from starlette.testclient import TestClient
 
 from edgewater.cli.main import main
 from edgewater.errors import RejectError, StopError
-from edgewater_server import console_users as users
-from edgewater_server import password_files
+from edgewater_server.console import users
 from edgewater_server.console.access import auth as access
 from edgewater_server.console.access.auth import Authenticator, get_required_role
 from edgewater_server.console.access.security_middleware import LOOPBACK_NAMES
 from edgewater_server.console.access.sessions import IDLE_TIMEOUT_S, LIFETIME_S, SESSIONS_PER_USER_MAX, SessionStore
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import FILE, ConsoleUser, ConsoleUsers, read_users, remove_user, set_password
+from edgewater_server.console.users import FILE, ConsoleUser, ConsoleUsers, read_users, remove_user, set_password
+from edgewater_server.serving import password_files
 from edgewater_server.stack.console_service import format_console_line
 
 WORDS = "plum kettle north"

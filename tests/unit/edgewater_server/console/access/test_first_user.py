@@ -6,9 +6,9 @@ import pytest
 
 from edgewater.errors import SettingsError
 from edgewater.system.processes.container import CONTAINER_VARIABLE
-from edgewater_server import console_users as users
+from edgewater_server.console import users
 from edgewater_server.console.access.first_user import create_first_user
-from edgewater_server.console_users import read_users, remove_user, verify_password
+from edgewater_server.console.users import read_users, remove_user, verify_password
 from edgewater_server.stack_files.console_settings import ConsoleSettings
 
 

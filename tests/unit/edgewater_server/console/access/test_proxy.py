@@ -8,13 +8,13 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import SettingsError
-from edgewater_server import password_files
 from edgewater_server.console.access import auth
 from edgewater_server.console.access.proxy import ProxyConfig, looks_forwarded, parse_proxy_config
 from edgewater_server.console.access.security_middleware import LOOPBACK_NAMES
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUsers, set_password
+from edgewater_server.serving import password_files
 from edgewater_server.stack.console_service import format_console_line
 from edgewater_server.stack.settings_check import load_sections
 from edgewater_server.stack_files.console_settings import ConsoleSettings

@@ -6,14 +6,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from edgewater.errors import RetryError
-from edgewater_server import password_files
-from edgewater_server.backup import create
 from edgewater_server.console.access import sessions
 from edgewater_server.console.access.auth import Authenticator
 from edgewater_server.console.access.sessions import IDLE_TIMEOUT_S, SAVE_INTERVAL_S, SessionStore
 from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.monitoring.status_poller import StatusPoller
-from edgewater_server.console_users import ConsoleUser, ConsoleUsers, set_password
+from edgewater_server.console.users import ConsoleUser, ConsoleUsers, set_password
+from edgewater_server.operations.backup import create
+from edgewater_server.serving import password_files
 
 USERS = {"anna": ConsoleUser("look", "secret hash")}
 WORDS = "plum kettle north"

@@ -44,7 +44,7 @@ def test_foreign_address_is_refused_with_the_name_of_its_setting(tmp_path, secti
 def addresses(monkeypatch):
     """The machine's addresses, which a test may change."""
     addresses = ["192.0.2.1"]
-    monkeypatch.setattr("edgewater_server.ca.machine_addresses.machine_addresses", lambda _: [*addresses])
+    monkeypatch.setattr("edgewater_server.fleet.ca.machine_addresses.machine_addresses", lambda _: [*addresses])
     monkeypatch.setattr("edgewater_server.stack.remote_devices.ADDRESS_POLL_INTERVAL_S", 0.0)
     return addresses
 

@@ -19,11 +19,10 @@ from edgewater.cli.main import main
 from edgewater.errors import StopError
 from edgewater.status.decoding import parse_status
 from edgewater.tls.identity import server_context
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.local_certificates import CertificateFolders
-from edgewater_server.hosts import host_sync, joining
+from edgewater_server.fleet.ca.authority import CertificateAuthority
+from edgewater_server.fleet.ca.local_certificates import CertificateFolders
 from edgewater_server.stack.boot_plan import BootPlan
-from edgewater_server.stack.hosts import checks, first_host, further_host, watch
+from edgewater_server.stack.hosts import checks, first_host, further_host, host_sync, joining, watch
 from edgewater_server.stack.last_run import LastRun
 from edgewater_server.stack.up import UpCommand, UpOptions
 from edgewater_server.stack.up_options import apply_project
@@ -206,7 +205,9 @@ def test_retired_host_stops_and_says_what_its_journal_still_has(
 ) -> None:
     monkeypatch.setattr("edgewater_server.stack.up.interrupt_on_stop_signals", Mock())
     monkeypatch.setattr(watch, "DRAIN_TIMEOUT_S", 0.0)
-    monkeypatch.setattr("edgewater_server.mqtt_broker.journal.read_journal", lambda _: Mock(records=[b"1", b"2"]))
+    monkeypatch.setattr(
+        "edgewater_server.brokers.mqtt_broker.journal.read_journal", lambda _: Mock(records=[b"1", b"2"])
+    )
     with start(join="line") as host:
         (DATA / "mqtt-journal").mkdir()
         (DATA / "mqtt-journal" / "house.journal").touch()

@@ -1,0 +1,1 @@
+"""The services that manage devices: certificates, deployments with their releases, and calls to functions."""

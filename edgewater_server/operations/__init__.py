@@ -1,0 +1,1 @@
+"""What an operator runs on a site or a project: backup, check, demo, doctor, migration and repair."""

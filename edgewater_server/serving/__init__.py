@@ -1,0 +1,1 @@
+"""What all servers share: listening sockets, the web server, password files and the supervision of processes."""

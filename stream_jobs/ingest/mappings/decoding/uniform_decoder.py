@@ -1,0 +1,334 @@
+"""Decode messages of one shape together: those in a run from MQTT, the records of Kafka, or an array's objects. No I/O.
+
+Guarantees: the items are exactly those that `MessageDecoder.decode()` gives. Whatever needs more, such as a dead letter
+or a report about its time, is left to that method. The messages of each device keep their order, also across topics.
+"""
+
+import functools
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from edgewater.errors import DecodeError, RejectError
+from edgewater.protocol.decode_errors import DECODE_ERRORS
+from edgewater.protocol.streams import READINGS
+from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
+from stream_jobs.ingest.mappings.definition.topic_patterns import FieldGetter
+from stream_jobs.ingest.mappings.vendors.senml import is_senml
+
+from .column_values import CellValue
+from .decoded_items import ITEMS_MAX, UniformItems, make_picker
+from .json_fast_path import PAYLOAD_BYTES_MAX, read_flat_objects
+from .json_shapes import JsonShape, ObjectColumns
+from .live_times import read_time_columns
+from .ordered_groups import group_in_order
+from .payloads import parse_payload
+from .reading_collector import READINGS_MAX, TopicRoute
+from .shape_learner import Forecast, ShapeLearner, allows_shapes
+
+RUN_MESSAGES_MIN = 8
+"""Fewer messages are decoded faster one by one than as columns."""
+_ARRAY_OBJECTS_MIN = 6
+_split_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+class _GeneralDecoder(Protocol):
+    mapping: Mapping
+    payload_bytes_max: int
+    routes: dict[str, TopicRoute | None]
+
+    def get_route(self, topic: str) -> TopicRoute | None: ...
+
+    def resolve_device(self, rule: MappingRule, topic: str, field: FieldGetter) -> str: ...
+
+    def build_row(
+        self, fields: dict[str, Any], rule: MappingRule, topic: str, received_us: int
+    ) -> tuple[tuple[CellValue, ...], int]: ...
+
+
+class RunPart(NamedTuple):
+    """Some messages of a run, with an item for each, or with None if they need the general decoder."""
+
+    indexes: Sequence[int]
+    items: UniformItems | None = None
+
+
+class _Run(NamedTuple):
+    topics: Sequence[str]
+    payloads: Sequence[bytes]
+    received_us: Sequence[int]
+    objects: Sequence[Any]
+    names: Sequence[str]
+
+
+class UniformDecoder:
+    """Decodes columns for the decoder of one mapping."""
+
+    def __init__(self, general: _GeneralDecoder, *, is_enabled: bool) -> None:
+        self._general = general
+        self._learner = ShapeLearner()
+        self._payload_bytes_max = min(PAYLOAD_BYTES_MAX, general.payload_bytes_max)
+        mapping = general.mapping
+        self._rule_ids: set[int] = set()
+        """The rules that allow shapes."""
+        if is_enabled and mapping.format == "json":
+            self._rule_ids = {id(rule) for rule in mapping.rules if allows_shapes(rule)}
+
+    # Runs of MQTT messages
+
+    def decode_run(
+        self,
+        topics: Sequence[str],
+        payloads: Sequence[bytes],
+        received_us: Sequence[int],
+        needs_general: Callable[[str], bool],
+    ) -> Iterator[RunPart]:
+        """Yield all messages in parts. The caller must finish each part before it asks for the next.
+
+        `needs_general` tells the topics that must not have a shape.
+        """
+        if not self._rule_ids or self._general.mapping.stream != READINGS:
+            yield RunPart(range(len(topics)))
+            return
+
+        forecasts = self._learner.forecasts
+        shapes: list[JsonShape | None] = []
+        objects = []
+        names = []
+        for topic, payload in zip(topics, payloads, strict=True):
+            forecast = forecasts.get(topic) or self._learner.add_forecast(forecasts, topic)
+            shape = forecast.shape
+            try:
+                decoded = None if shape is None else shape.decode(payload)
+            except DECODE_ERRORS:
+                decoded = None
+            if decoded is None:
+                shape, decoded = self._handle_miss(forecast, topic, payload, needs_general)
+            shapes.append(shape)
+            objects.append(decoded)
+            names.append(forecast.name)
+
+        run = _Run(topics, payloads, received_us, objects, names)
+        for shape, indexes in group_in_order(shapes, map(self._find_device, topics)):
+            if shape is None or len(indexes) < RUN_MESSAGES_MIN:
+                yield RunPart(indexes)
+            elif (items := self._decode_group(shape, _select(run, indexes))) is not None:
+                yield RunPart(indexes, items)
+            else:
+                yield from self._decode_by_kind(shape, run, indexes)
+
+    def _handle_miss(
+        self, forecast: Forecast, topic: str, payload: bytes, needs_general: Callable[[str], bool]
+    ) -> tuple[JsonShape | None, Any]:
+        """Return the shape and the object of a payload that was not foreseen, or None twice."""
+        # A topic's first message takes the general decoder, so that senders get their names in the order of arrival.
+        route = self._general.routes.get(topic)
+        if route is None or not forecast.note_miss():
+            return None, None
+        if id(route.rule) not in self._rule_ids or needs_general(topic):
+            return None, None
+        if (learned := self._learner.learn(route, payload)) is None:
+            return None, None
+
+        forecast.shape = learned.shape
+        forecast.name = learned.name
+        try:
+            return learned.shape, learned.shape.decode(payload)
+        except DECODE_ERRORS:
+            return None, None  # The general decoder accepts more, such as NaN.
+
+    def _find_device(self, topic: str) -> str | None:
+        """Return the topic's device, "" if the topic is skipped, or None if only decoding will tell."""
+        route = self._general.routes.get(topic, ...)
+        if route is ...:
+            return None
+        return "" if route is None else route.device or None
+
+    def _decode_by_kind(self, shape: JsonShape, run: _Run, indexes: Sequence[int]) -> Iterator[RunPart]:
+        """Divide messages of one shape further, because some are odd, or their strings stand for different things."""
+        group = _select(run, indexes)
+        kinds = [*map(shape.classify, group.objects, group.payloads)]
+        for kind, positions in group_in_order(kinds, map(self._find_device, group.topics)):
+            items = None
+            if kind is not None and RUN_MESSAGES_MIN <= len(positions) < len(indexes):
+                items = self._decode_group(shape, _select(group, positions))
+            yield RunPart([indexes[position] for position in positions], items)
+
+    def _decode_group(self, shape: JsonShape, group: _Run) -> UniformItems | None:
+        routes: list[Any] = [*map(self._general.routes.get, group.topics)]
+        if None in routes or max(map(len, group.payloads)) > self._payload_bytes_max:
+            return None
+        rule = routes[0].rule
+        devices = [route.device for route in routes]
+        if rule.identity is not None and not all(devices):
+            return None  # A sender has yet to take its name.
+
+        if (columns := shape.read_columns(group.objects, b" ".join(group.payloads))) is None:
+            return None
+        items = self._to_items(rule, group.topics, devices, columns, group.received_us)
+        return None if items is None else items.name_reading(group.names)
+
+    # Kafka's records
+
+    def decode_records(
+        self, topics: Sequence[str], payloads: Sequence[bytes], received_us: Sequence[int]
+    ) -> UniformItems | None:
+        """Decode all messages if they have one shape and the same size in a batch. Otherwise return None.
+
+        So a chunk that is read again ends at the same record, whether or not it is decoded as columns.
+        """
+        general = self._general
+        try:
+            routes = [route for topic in topics if (route := general.routes.get(topic) or general.get_route(topic))]
+        except RejectError:
+            return None  # `decode()` finds the message that is at fault, and the reason.
+        if len(routes) < len(topics) or max(map(len, payloads)) > self._payload_bytes_max:
+            return None  # A topic is skipped, or a payload is too large.
+
+        rule = routes[0].rule
+        if id(rule) not in self._rule_ids or any(route.rule is not rule for route in routes):
+            return None
+        devices = [route.device for route in routes]
+        if rule.columns:
+            return self._decode_rows(rule, topics, devices, payloads, received_us)
+
+        learned = self._learner.learn(routes[0], payloads[0])
+        if learned is None or learned.shape.has_strings:
+            return None
+        if learned.depends_on_topic and len({route.reading for route in routes}) > 1:
+            return None
+        try:
+            objects = [*map(learned.shape.decode, payloads)]
+        except DECODE_ERRORS:
+            return None
+        if (columns := learned.shape.read_columns(objects, b" ".join(payloads))) is None:
+            return None
+        items = self._to_items(rule, topics, devices, columns, received_us)
+        return None if items is None else items.name_reading([learned.name])
+
+    def _decode_rows(
+        self,
+        rule: MappingRule,
+        topics: Sequence[str],
+        devices: list[str],
+        payloads: Sequence[bytes],
+        received_us: Sequence[int],
+    ) -> UniformItems | None:
+        """Like `decode_records()`, for a mapping with `columns`."""
+        mapping = self._general.mapping
+        if mapping.preset or mapping.ends_offline or rule.value or rule.items:
+            return None
+        if (flat := read_flat_objects(payloads)) is None:
+            return None
+
+        objects, fields = flat
+        try:
+            rows = [*map(self._general.build_row, objects, itertools.repeat(rule), topics, received_us)]
+        except RejectError:
+            return None
+        if any(row.count(None) == len(row) for row, _ in rows):
+            return None  # Nothing in that message is mapped.
+        items = self._to_items(rule, topics, devices, ObjectColumns(len(rows), fields, {}, {}, 0), received_us)
+        return None if items is None else items._replace(rows=rows)
+
+    # Arrays
+
+    def decode_array(self, topic: str, payload: bytes, received_us: int) -> UniformItems | None:
+        """Decode a valid message that is an array of objects with one shape and only numbers. Otherwise return None."""
+        general = self._general
+        if payload.count(b"{") < _ARRAY_OBJECTS_MIN or len(payload) > general.payload_bytes_max:
+            return None
+        try:
+            route = general.routes.get(topic) or general.get_route(topic)
+        except RejectError:
+            return None  # `decode()` reports the reason.
+        if route is None or id(route.rule) not in self._rule_ids or not _has_independent_elements(route.rule):
+            return None
+
+        forecasts = self._learner.element_forecasts
+        forecast = forecasts.get(topic) or self._learner.add_forecast(forecasts, topic)
+        columns = _read_array(forecast.shape, payload)
+        if columns is None:  # Learning costs little beside a whole array.
+            self._learn_elements(forecast, route, payload)
+            columns = _read_array(forecast.shape, payload)
+        if columns is None:
+            return None
+
+        count = columns.length
+        if count > ITEMS_MAX or count * len(columns.readings) > READINGS_MAX:
+            return None
+        items = self._to_items(
+            route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count, is_one_message=True
+        )
+        return None if items is None else items.name_reading([forecast.name])
+
+    def _learn_elements(self, forecast: Forecast, route: TopicRoute, payload: bytes) -> None:
+        try:
+            first = b"".join(_split_array(payload)[:1])
+            if not first.startswith(b"{") or is_senml([parse_payload(first)]):
+                return
+        except (DecodeError, *DECODE_ERRORS):
+            return
+
+        learned = self._learner.learn(route, first)
+        if learned is not None and not learned.shape.has_strings:
+            forecast.shape = learned.shape
+            forecast.name = learned.name
+
+    # Devices and times
+
+    def _to_items(
+        self,
+        rule: MappingRule,
+        topics: Sequence[str],
+        devices: list[str],
+        columns: ObjectColumns,
+        received_us: Sequence[int],
+        *,
+        is_one_message: bool = False,
+    ) -> UniformItems | None:
+        """Add the devices and the times to the readings. `devices` are those of the topics' routes."""
+        times = read_time_columns(rule, columns.fields, received_us, is_one_message=is_one_message)
+        if times is None:
+            return None
+        if not all(devices):
+            try:
+                devices = self._resolve_devices(rule, topics, columns.fields)
+            except RejectError:
+                return None  # `decode()` reports the reason.
+        return UniformItems(
+            devices, times.times_us, times.invalid_indexes, columns.readings, columns.bytes, texts=columns.texts
+        )
+
+    def _resolve_devices(self, rule: MappingRule, topics: Sequence[str], fields: dict[str, list[Any]]) -> list[str]:
+        paths = [path for path in rule.device.fields if path in fields]
+
+        @functools.lru_cache(None, typed=True)
+        def resolve(topic: str, *values: object) -> str:
+            return self._general.resolve_device(rule, topic, dict(zip(paths, values, strict=True)).get)
+
+        return [*map(resolve, topics, *(fields[path] for path in paths))]
+
+
+def _select(run: _Run, indexes: Sequence[int]) -> _Run:
+    if len(indexes) == len(run.topics):
+        return run
+    return _Run(*map(make_picker(indexes), run))
+
+
+def _read_array(shape: JsonShape | None, payload: bytes) -> ObjectColumns | None:
+    if shape is None:
+        return None
+    try:
+        objects = shape.decode_array(payload)
+    except DECODE_ERRORS:
+        return None
+    return shape.read_columns(objects, payload)
+
+
+def _has_independent_elements(rule: MappingRule) -> bool:
+    """Return True if each object of an array is a message. With a path such as `0.time`, it depends on another one."""
+    paths = (rule.time, *rule.device.fields)
+    return not (rule.columns or rule.items or any(path[:1].isdecimal() for path in paths))
