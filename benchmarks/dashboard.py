@@ -170,7 +170,7 @@ def check_charts(answer: Any, expected: list[Any]) -> None:
         for bucket in zip(*(line[key] for key in ("at", "count", "sum", "min", "max")), strict=True)
     ]
     for ours, theirs in itertools.zip_longest(sorted(buckets), sorted(expected), fillvalue=()):
-        if ours[:4] != theirs[:4] or not all(map(math.isclose, ours[4:], theirs[4:])):
+        if ours[:4] != theirs[:4] or not all(map(math.isclose, ours[4:], theirs[4:], strict=True)):
             raise WrongAnswerError(f"a chart has the bucket {ours}, and the raw readings give {theirs}")
 
 

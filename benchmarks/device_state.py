@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -53,7 +53,6 @@ from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status.presence_files import ALL_DEVICES, PresenceFiles
 from tests.support.fakes.identities import request_for
 
-T = TypeVar("T")
 READINGS = ("temperature", "humidity", "pressure", "power", "battery")
 SAMPLE = 10_000
 """Memory is traced for this many devices, because tracing is slow."""
@@ -61,14 +60,14 @@ ENROLLMENTS = 100
 RULE = '[[alarms]]\nname = "silent"\nsilent = "10m"\nto = "me"\n[to.me]\nfile = "alarms.txt"\n'
 
 
-def measure_cpu(action: Callable[[], T], count: int) -> tuple[T, float]:
+def measure_cpu[T](action: Callable[[], T], count: int) -> tuple[T, float]:
     """Return the action's result, and its CPU time in microseconds for each of `count` devices."""
     started_s = time.process_time()
     result = action()
     return result, (time.process_time() - started_s) / count * 1e6
 
 
-def trace_bytes(build: Callable[[Sequence[T]], object], items: Sequence[T]) -> int:
+def trace_bytes[T](build: Callable[[Sequence[T]], object], items: Sequence[T]) -> int:
     """Return the memory that the result of `build` keeps for each item."""
     sample = items[:SAMPLE]
     tracemalloc.start()

@@ -53,7 +53,7 @@ import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cached_property, partial
-from typing import IO, TYPE_CHECKING, Any, AnyStr
+from typing import IO, TYPE_CHECKING, Any
 
 import msgspec
 from starlette.applications import Starlette
@@ -467,7 +467,7 @@ def _send_download(download: Download) -> Response:
     return StreamingResponse(_read_chunks(download.file), headers=headers, media_type=download.media_type)
 
 
-def _read_chunks(file: IO[AnyStr]) -> Iterator[AnyStr]:
+def _read_chunks[Chunk: (str, bytes)](file: IO[Chunk]) -> Iterator[Chunk]:
     with file:
         while chunk := file.read(_CHUNK_CHARACTERS):
             yield chunk

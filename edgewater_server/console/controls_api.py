@@ -21,7 +21,7 @@ from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -42,8 +42,6 @@ THREADS_MAX = 4
 _BODY_BYTES_MAX = 4096
 _WAIT_STEP_S = 0.5
 """A thread waits only this long at a time, so that it holds up neither other verdicts nor the console's shutdown."""
-
-T = TypeVar("T")
 
 
 class ControlsUser(NamedTuple):
@@ -85,7 +83,7 @@ class ControlsApi:
             lane: ThreadPoolExecutor(THREADS_MAX, f"controls-{lane}") for lane in ("read", "write", "wait")
         }
 
-    def _run_in_lane(self, lane: str, work: Callable[..., T], *arguments: object) -> Awaitable[T]:
+    def _run_in_lane[T](self, lane: str, work: Callable[..., T], *arguments: object) -> Awaitable[T]:
         return asyncio.wrap_future(self._threads[lane].submit(work, *arguments))
 
     def _list_views(self, user: ControlsUser) -> list[ControlView]:

@@ -30,7 +30,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from edgewater.errors import StopError
 from edgewater.limits import MIB
@@ -45,8 +45,6 @@ from edgewater.system.operating_system import prepare_orphan_signal
 from edgewater.system.shared_files import last_good_files
 from edgewater_server.serving.start_deadline import StartDeadline
 from stream_jobs.process_usage import read_cpu_time_s
-
-S = TypeVar("S", bound=Status)
 
 _log = logging.getLogger("edgewater.supervisor")
 FAILURES_MAX = 5
@@ -226,12 +224,12 @@ class Supervisor:
                 preexec_fn=exit_with_parent(service.orphan_signal),  # noqa: PLW1509 - it takes no lock that a thread can hold
             )
 
-    def status(self, name: str, status_type: type[S]) -> S | None:
+    def status[S: Status](self, name: str, status_type: type[S]) -> S | None:
         """Return the status that the child's current process wrote, or None if it has at most reported progress."""
         status = self._load_status(name, status_type)
         return None if status is None or (status.state == "starting" and status.progress) else status
 
-    def _load_status(self, name: str, status_type: type[S]) -> S | None:
+    def _load_status[S: Status](self, name: str, status_type: type[S]) -> S | None:
         process = self.services[name].process
         status = load_status(self.run_dir, name, status_type)
         return status if status is not None and process is not None and status.pid == process.pid else None

@@ -9,7 +9,7 @@ import itertools
 import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,8 +23,6 @@ from stream_jobs.shared_status.records import HEARTBEAT_S
 from .host_view import HostState, HostView, Membership, RemoteService
 from .observation import StackObservation
 from .remote_services import DOWN_AFTER_S
-
-T = TypeVar("T")
 
 _LOST_AFTER_S = DOWN_AFTER_S - 1.5 * HEARTBEAT_S
 """Its services send at different moments, and the host must be lost before the first of them counts as down."""
@@ -144,7 +142,7 @@ def _qualify_files(
         elif qualify_name(name.removesuffix(DEVICES_SUFFIX), own_name) not in shared:
             names[name] = name
 
-    def rename(values: Mapping[str, T]) -> dict[str, T]:
+    def rename[T](values: Mapping[str, T]) -> dict[str, T]:
         return {names[name]: value for name, value in values.items() if name in names}
 
     files = {name: _drop_brokers(status, running) for name, status in rename(local.files).items()}

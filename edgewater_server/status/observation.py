@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from edgewater.status.base import Status
 from edgewater.status.decoding import DEVICES_SUFFIX
@@ -13,8 +13,6 @@ from stream_jobs.cluster.hosts import qualify_name
 from .disk_space import DiskSpace
 from .host_view import HostView, Membership, RemoteService
 from .report_types import LakeStats
-
-S = TypeVar("S", bound=Status)
 
 CLUSTER_DEVICES = f"cluster{DEVICES_SUFFIX}"
 """The name under which an observation has the devices of all services in the topic `edgewater.status`."""
@@ -72,13 +70,13 @@ class StackObservation:
         up = self.get_status(self.up_name, UpStatus)
         return up if up is not None and up.is_running_if(is_alive=self.alive.get(self.up_name, False)) else None
 
-    def get_status(self, name: str, status_type: type[S]) -> S | None:
+    def get_status[S: Status](self, name: str, status_type: type[S]) -> S | None:
         status = self.files.get(name)
         return status if isinstance(status, status_type) else None
 
-    def select(self, status_type: type[S]) -> dict[str, S]:
+    def select[S: Status](self, status_type: type[S]) -> dict[str, S]:
         """Return the statuses of one type by name, including those of processes that have ended."""
         return {name: status for name, status in self.files.items() if isinstance(status, status_type)}
 
-    def select_alive(self, status_type: type[S]) -> dict[str, S]:
+    def select_alive[S: Status](self, status_type: type[S]) -> dict[str, S]:
         return {name: status for name, status in self.select(status_type).items() if self.alive.get(name)}

@@ -5,8 +5,6 @@
 The services' own counters are only indicative; the lake and the log are authoritative.
 """
 
-from typing import TypeVar
-
 from edgewater.settings.unmatched_names import WARNINGS_MAX
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
@@ -40,8 +38,6 @@ from .service_health import describe_process, find_process_problems, list_superv
 from .throughput import get_bridge_stats, get_broker_stats, get_worker_stats, list_function_stats
 from .warnings import collect_warnings, find_disk_warnings
 
-S = TypeVar("S", bound=Status)
-
 ALERTS_MAX = 50
 
 
@@ -56,7 +52,7 @@ def build_status_report(now: StackObservation, before: StackObservation | None) 
     statuses = {process["name"]: now.files[process["name"]] for process in processes if process["name"] in now.files}
     alarms = find_alarm_status(now)
 
-    def select(status_type: type[S]) -> list[tuple[str, S]]:
+    def select[S: Status](status_type: type[S]) -> list[tuple[str, S]]:
         return [(name, status) for name, status in statuses.items() if isinstance(status, status_type)]
 
     document: StatusReport = {

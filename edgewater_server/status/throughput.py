@@ -1,7 +1,6 @@
 """Extract the throughput statistics of bridges, workers, MQTT brokers and functions from their status files."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from edgewater.status.agent import AgentStatus
 from edgewater.status.base import Status
@@ -12,13 +11,11 @@ from edgewater.status.jobs import WorkerStatus
 from .observation import StackObservation
 from .report_types import BridgeStats, BrokerStats, FunctionStats, HttpStats, PartitionProgress, WorkerStats
 
-S = TypeVar("S", bound=Status)
-
 _REST_S_MAX = 2.5
 """A bridge or worker to which nothing happens may keep its status for almost this long."""
 
 
-def _compute_rate(new: S, old: S | None, get_count: Callable[[S], int], now_s: float) -> float | None:
+def _compute_rate[S: Status](new: S, old: S | None, get_count: Callable[[S], int], now_s: float) -> float | None:
     """Return a counter's increase per second between two statuses of the same process, or None."""
     # In a container, the next process has the same pid.
     if old is None or (new.pid, new.started_at) != (old.pid, old.started_at):

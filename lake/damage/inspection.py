@@ -6,7 +6,7 @@ file, so the work of other processes is not mistaken for damage. An outage raise
 
 import errno
 from collections.abc import Callable, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,11 +24,9 @@ from lake.transaction_log.log_state import LogState
 from lake.transaction_log.records import Blob, Decision
 from lake.views.file_summaries import SUMMARIZED_TABLES
 
-T = TypeVar("T")
-
 
 class _StateReader(Protocol):
-    def __call__(self, read: Callable[[LogState], T], /) -> T: ...
+    def __call__[T](self, read: Callable[[LogState], T], /) -> T: ...
 
 
 def find_state_files(log_state: LogState) -> dict[str, Blob]:

@@ -153,7 +153,7 @@ def _estimate_width(cell: _Cell) -> int:
 def _iter_rows(batches: Iterable[pa.RecordBatch], *, for_people: bool) -> Iterator[tuple[_Cell, ...]]:
     convert = partial(_convert_column, for_people=for_people)
     for batch in batches:
-        yield from zip(*map(convert, batch.columns, batch.schema.names), strict=True)
+        yield from zip(*map(convert, batch.columns, batch.schema.names, strict=True), strict=True)
 
 
 def _convert_column(column: pa.Array, name: str, *, for_people: bool) -> list[_Cell]:

@@ -17,7 +17,6 @@ An empty state means that there is none: positions cannot be removed.
 
 import zlib
 from collections.abc import Collection, Iterable, Mapping
-from typing import TypeVar
 
 import msgspec
 import pyarrow as pa
@@ -42,8 +41,6 @@ REFUSED = "/refused"
 _WIDE_COLUMNS = "wide/columns"
 DEFINITION = "its definition"
 """The key of `Progress.applied_from` for an edited query. No table can have this name."""
-
-T = TypeVar("T")
 
 
 class KeyBacklog(msgspec.Struct, frozen=True):
@@ -257,7 +254,7 @@ class ProgressStore:
         position = self._positions.get((name, slot))
         return b"" if position is None else read_blob(self._storage, position.state.base)
 
-    def _decode(self, name: str, slot: int, kind: type[T]) -> T | None:
+    def _decode[T](self, name: str, slot: int, kind: type[T]) -> T | None:
         content = self.read_state(name, slot)
         return msgspec.json.decode(content, type=prepare_type(kind)) if content else None
 

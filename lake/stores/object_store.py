@@ -24,7 +24,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import timedelta
 from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, BinaryIO, Self, TypeVar, cast
+from typing import TYPE_CHECKING, BinaryIO, Self, cast
 
 import obstore
 import pyarrow.fs
@@ -67,8 +67,6 @@ _PROBES = 4
 """SeaweedFS answers each further racing put up to 5 s later, so more of them could exceed the request's timeout."""
 _LISTED_AFTER_MAX = 1000
 _ERRORS = (exceptions.BaseError, OSError)
-
-T = TypeVar("T")
 
 
 class ObjectStorage:
@@ -314,13 +312,13 @@ class ObjectStorage:
             return False
         return True
 
-    def _retry(self, operation: Callable[[], T], description: str, retry_s: float | None = None) -> T:
+    def _retry[T](self, operation: Callable[[], T], description: str, retry_s: float | None = None) -> T:
         """Call the idempotent `operation` until it succeeds. Raise RetryError on timeout, or StopError on a permanent
         error.
         """
         return self._retry_until_result(lambda: (operation(),), description, retry_s)[0]
 
-    def _retry_until_result(
+    def _retry_until_result[T](
         self, operation: Callable[[], T | None], description: str, retry_s: float | None = None
     ) -> T:
         """Call `operation` until it returns something other than None.

@@ -10,7 +10,6 @@ import itertools
 import re
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -23,8 +22,6 @@ _OUTAGE = re.compile(
     r"AWS Error (?:NETWORK_CONNECTION|INTERNAL_FAILURE|SERVICE_UNAVAILABLE|SLOW_DOWN|THROTTLING|REQUEST_TIMEOUT"
     r"|UNKNOWN \(HTTP status (?:408|429|5\d\d)\)) during \w+ operation[ -~]{0,200}"
 )
-
-T = TypeVar("T")
 
 
 def pace_attempts(retry_s: float | None = None) -> Iterator[int]:
@@ -46,7 +43,7 @@ def to_outage_error(reason: str) -> RetryError | None:
     return match and RetryError(f"the object store is unavailable, so a data file cannot be read: {match[0]}")
 
 
-def retry_read(read: Callable[[], T]) -> T:
+def retry_read[T](read: Callable[[], T]) -> T:
     """Return the result of `read`, which uses pyarrow. Raise RetryError if the store is unavailable for `RETRY_S`."""
     outage = None
     for _ in pace_attempts():
@@ -60,7 +57,7 @@ def retry_read(read: Callable[[], T]) -> T:
     raise outage
 
 
-def read_parquet(location: str, read: Callable[[], T]) -> T:
+def read_parquet[T](location: str, read: Callable[[], T]) -> T:
     """Like `retry_read()`, but raise RejectError with the way out if the file at `location` is missing or damaged."""
     try:
         return retry_read(read)

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from edgewater.errors import FencedError
 from edgewater.system.clock import Clock
@@ -41,7 +41,6 @@ PENDING_MAX = 1000
 _APPLY_THREADS = 4
 _QUICK_TABLES = 4
 
-T = TypeVar("T")
 
 _ADVICE_BY_REASON = {
     "chain": "another process has advanced this partition; discard the state in memory and reload the position",
@@ -113,12 +112,12 @@ class Coordinator:
         self._apply_lock = threading.Lock()
         self._publisher = None if pauses is None else BackgroundPublisher(self, clock, pauses)
 
-    def read_state(self, read: Callable[[LogState], T]) -> T:
+    def read_state[T](self, read: Callable[[LogState], T]) -> T:
         """Refresh the transaction log's state, and return the result of calling `read` on it under the lock."""
         with self._log_lock:
             return read(self._log.refresh())
 
-    def poll_state(self, read: Callable[[LogState], T]) -> T:
+    def poll_state[T](self, read: Callable[[LogState], T]) -> T:
         """Like `read_state()`, but the state may lack the latest records. See `TransactionLog.poll()`."""
         with self._log_lock:
             return read(self._log.poll())

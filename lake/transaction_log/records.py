@@ -15,7 +15,7 @@ import re
 import zlib
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -188,10 +188,6 @@ class _FormatHeader(msgspec.Struct):
     version: int
 
 
-T = TypeVar("T")
-"""A struct that has the fields of `_FormatHeader`."""
-
-
 def choose_version(columns: Iterable[Column]) -> int:
     """Return the lowest version of a record or checkpoint that can hold `columns`."""
     return _ARRAYS_VERSION if any(column.type in ARRAY_TYPES for column in columns) else VERSION
@@ -216,10 +212,11 @@ def encode_checksummed(value: object) -> bytes:
     return text + b',"crc32":"%08x"}\n' % zlib.crc32(text)
 
 
-def decode_checksummed(content: bytes, format: str, type: type[T], name: str) -> T:
+def decode_checksummed[T](content: bytes, format: str, type: type[T], name: str) -> T:
     """Decode the output of `encode_checksummed()`. `name` identifies the content in error messages.
 
-    Raise StopError if it is damaged, in another format, or in a newer version.
+    `type` is a struct that has the fields of `_FormatHeader`.
+    Raise StopError if the content is damaged, in another format, or in a newer version.
     """
     match = _CHECKSUM_SUFFIX.fullmatch(content[-_CHECKSUM_SUFFIX_BYTES:])
     text = content[:-_CHECKSUM_SUFFIX_BYTES]

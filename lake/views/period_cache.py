@@ -16,7 +16,7 @@ import hashlib
 import math
 import sys
 from collections.abc import Callable, Hashable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -30,8 +30,6 @@ from lake.transaction_log.regions import Span, intersect_regions
 ANSWERS_MAX = 2000
 BYTES_MAX = 32_000_000
 _HOUR_S = 3600
-
-T = TypeVar("T")
 
 
 class NeededRows(NamedTuple):
@@ -62,7 +60,9 @@ class _Entry(NamedTuple):
 _entries = BoundedCache[_Entry](ANSWERS_MAX, BYTES_MAX)
 
 
-def query_if_period_changed(snapshot: InternalSnapshot, key: Hashable, needed: NeededRows, query: Callable[[], T]) -> T:
+def query_if_period_changed[T](
+    snapshot: InternalSnapshot, key: Hashable, needed: NeededRows, query: Callable[[], T]
+) -> T:
     """Return the result of `query`, which must depend only on `key`, the snapshot's zone and the `needed` rows."""
     answer: T | None = find_answer(snapshot, (key, needed))
     if answer is None:

@@ -199,7 +199,7 @@ class _Comparison:
         starts = [BEFORE_ALL, *(span.end for span in unsure)]
         ends = [*(span.start for span in unsure), AFTER_ALL]
         first = max(progress.horizon, input_horizon, cutoffs.get(self._table, BEFORE_ALL))
-        return clip_region(tuple(map(Span, starts, ends)), first)
+        return clip_region(tuple(map(Span, starts, ends, strict=True)), first)
 
     def _find_stored_times(self, region: Region) -> tuple[int | None, int | None]:
         time = quote_identifier(self._plan.time or "")

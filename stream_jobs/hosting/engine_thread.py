@@ -7,7 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from edgewater.errors import EdgewaterError, RetryError
 from edgewater.system.backoff import Backoff
@@ -24,10 +24,7 @@ class _Engine(Protocol):
     def step(self) -> bool: ...
 
 
-E = TypeVar("E", bound=_Engine)
-
-
-class EngineThread(Generic[E]):
+class EngineThread[E: _Engine]:
     """Runs the engine that `create` returns on the slots that `get_slots` returns, and passes it to `finish` at last.
 
     Attributes:

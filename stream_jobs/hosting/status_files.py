@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from edgewater.status.base import ServiceState, Status
 from edgewater.status.decoding import load_status
@@ -20,7 +20,6 @@ from edgewater.status.services import UpStatus
 if TYPE_CHECKING:
     from stream_jobs.worker.settings import WorkerSettings
 
-S = TypeVar("S", bound=Status)
 
 STOP_TIMEOUT_S = 3.0
 """How long an engine may take for its last checkpoints."""
@@ -79,7 +78,7 @@ def read_runner_offers(run_dir: str) -> list[tuple[str, RunnerEntry]]:
     return [(worker.job, worker.runner) for worker in workers if worker.runner]
 
 
-def _read_live_statuses(run_dir: str, prefix: str, status_type: type[S]) -> list[S]:
+def _read_live_statuses[S: Status](run_dir: str, prefix: str, status_type: type[S]) -> list[S]:
     if not run_dir:
         return []
 

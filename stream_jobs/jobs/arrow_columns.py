@@ -28,7 +28,7 @@ import operator
 import struct
 from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pyarrow as pa
@@ -68,7 +68,6 @@ _INT32 = struct.Struct("<i")
 _ROW_NUMBERS = b"".join(map(_INT32.pack, range(limits.BATCH_ROWS_MAX)))
 _SMALL_BATCH_ROWS = 64
 
-T = TypeVar("T")
 
 PROVENANCE = (
     "device",
@@ -382,14 +381,14 @@ def _format_trace(trace: bytes) -> str | None:
 
 
 def _repeat_packed(type_: Any, packed: Iterable[bytes], counts: list[int]) -> Any:
-    return _wrap_buffers(type_, sum(counts), [None, b"".join(map(operator.mul, packed, counts))])
+    return _wrap_buffers(type_, sum(counts), [None, b"".join(map(operator.mul, packed, counts, strict=True))])
 
 
 def _repeat_integers(type_: Any, values: list[int], counts: list[int]) -> Any:
     return _repeat_packed(type_, map(_INT64.pack, values), counts)
 
 
-def _repeat_strings(values: list[T], counts: list[int], format_value: Callable[[T], str | None]) -> Any:
+def _repeat_strings[T](values: list[T], counts: list[int], format_value: Callable[[T], str | None]) -> Any:
     """Repeat each value `counts` times. `format_value` returns a different text for each value, or None for null."""
     texts: list[str] = []
     codes = dict.fromkeys(values, _INT32.pack(-1))

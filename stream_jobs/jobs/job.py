@@ -19,7 +19,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -66,7 +66,6 @@ PROCESSES_MAX = 16
 REASON_CHARACTERS_MAX = 4000
 
 StepFunction = Callable[..., Any]
-F = TypeVar("F", bound=StepFunction)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +164,7 @@ class Job:
         """Whether this is the built-in job, which stores every stream and dead-letters undecodable records."""
         return self.name == DEFAULT_JOB
 
-    def step(
+    def step[F: StepFunction](
         self,
         *,
         stream: str,

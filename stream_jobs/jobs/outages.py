@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from errno import EHOSTDOWN, EHOSTUNREACH, ENETDOWN, ENETUNREACH
-from typing import TypeVar
 
 from edgewater.errors import RetryError, redact_url
 from edgewater.system.backoff import Backoff
@@ -26,7 +25,6 @@ from .work_size import function_time
 
 _log = logging.getLogger("edgewater.worker")
 
-T = TypeVar("T")
 
 _RETRY_FIRST_S = 0.25
 _RETRY_MAX_S = 10.0
@@ -119,7 +117,7 @@ class OutageWait:
         """Whether the service is down for all rows, so that looking for the faulty ones would only add timeouts."""
         return self._failed_calls > _FAILED_CALLS_MAX
 
-    def call(self, attempt: Callable[[], T]) -> T:
+    def call[T](self, attempt: Callable[[], T]) -> T:
         """Return the result of `attempt`, and repeat it during an outage. Past the limit, raise its error."""
         should_abort = _should_abort.get()
         if should_abort is None:

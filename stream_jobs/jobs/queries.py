@@ -245,7 +245,7 @@ class QueryChecker:
             return BUILTIN_TABLES.get(name) or self._declared[name]
         if name == WIDE:
             source = self._describe(reader, query, name)
-            return arrow_schema([*map(Column, source.columns, source.types)])
+            return arrow_schema([*map(Column, source.columns, source.types, strict=True)])
         if name not in self._views and describe_source(self._snapshot, name).is_missing:
             return None
         try:

@@ -69,7 +69,7 @@ def batches_of_values(draw: st.DrawFn) -> tuple[dict[str, str], list[dict[str, l
 
 def _same(left: Any, right: Any) -> bool:
     if isinstance(right, array):
-        return len(left) == len(right) and all(map(_same, left, right))
+        return len(left) == len(right) and all(map(_same, left, right, strict=True))
     return left == right or (isinstance(left, float) and math.isnan(left) and math.isnan(right))
 
 

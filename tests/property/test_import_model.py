@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -31,8 +30,6 @@ from tests.support.fakes.replay_harness import SimulatedKill
 START_US = 1_773_446_400_000_000
 """2026-03-14 00:00 UTC."""
 ZONES = {"UTC": 0, "Europe/Berlin": -3600}
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -105,7 +102,7 @@ class Scenario:
         if not self._passes:
             raise SimulatedKill
 
-    def _survive(self, command: Callable[[], T]) -> T:
+    def _survive[T](self, command: Callable[[], T]) -> T:
         """Run a command again until it is not killed."""
         while True:
             self._passes = self.random.choice([0, 0, *range(1, 8)])

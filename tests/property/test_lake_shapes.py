@@ -91,8 +91,8 @@ def test_rows_with_any_schema_read_back_unchanged_or_are_rejected(sent: list[tup
     for number, rows in accepted:
         mine = found.filter(pc.equal(found["number"], number)) if found.num_rows else found
         assert mine.num_rows == rows.num_rows
-        assert sorted(map(_row, _plain(mine), [rows.column_names] * len(mine))) == sorted(
-            map(_row, _plain(rows), [rows.column_names] * len(rows))
+        assert sorted(map(_row, _plain(mine), [rows.column_names] * len(mine), strict=True)) == sorted(
+            map(_row, _plain(rows), [rows.column_names] * len(rows), strict=True)
         )
         for name in set(mine.column_names) - set(rows.column_names):
             assert mine[name].null_count == mine.num_rows

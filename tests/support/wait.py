@@ -4,9 +4,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 PATIENCE = float(os.environ.get("EDGEWATER_PATIENCE", "1"))
 """The factor for every deadline. Raise it on an overloaded machine."""
 DEADLINE_S = 60 * PATIENCE
@@ -14,7 +12,9 @@ DEADLINE_S = 60 * PATIENCE
 _PAUSE_MAX_S = 0.5
 
 
-def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what: str = "", poll_s: float = 0.01) -> T:
+def until[T](
+    condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what: str = "", poll_s: float = 0.01
+) -> T:
     """Call `condition` until it returns a true value, and return that value.
 
     The pause between calls starts at `poll_s` and grows to at most 0.1 s. It is also longer than the call took, so that
@@ -37,7 +37,7 @@ def until(condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, what
         poll_s = min(poll_s * 1.5, 0.1)
 
 
-async def until_async(condition: Callable[[], T | None], what: str = "") -> T:
+async def until_async[T](condition: Callable[[], T | None], what: str = "") -> T:
     """Like `until`, but let the event loop run between the calls of `condition`."""
     deadline = time.monotonic() + DEADLINE_S
     while not (result := condition()):

@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from edgewater.errors import EdgewaterError, StopError, redact_url
 from edgewater.protocol.mqtt_url import MqttAddress, parse_broker_urls, parse_mqtt_url
@@ -39,7 +38,6 @@ _CALLS_MAX = 64
 _RUN_CHECKS_MAX = 16
 """Checks have threads of their own, so that those of offline devices delay no command."""
 _STOPPING = "the alarm service is stopping"
-_Result = TypeVar("_Result")
 
 
 class NetworkTransport:
@@ -192,20 +190,20 @@ def _combine_failures(results: Sequence[SendResult]) -> SendResult:
     return SendResult(SendOutcome.REFUSED if is_refused else SendOutcome.UNKNOWN, reason)
 
 
-class _ThreadPool(Generic[_Result]):
+class _ThreadPool[Result]:
     """Runs tasks in order on at most `size` threads. Unlike those of ThreadPoolExecutor, they do not delay the exit.
 
     A task that raises has the result `failure`.
     """
 
-    def __init__(self, size: int, failure: _Result) -> None:
+    def __init__(self, size: int, failure: Result) -> None:
         self._free = size
         self._failure = failure
         self._lock = threading.Lock()
-        self._waiting = deque[tuple[Callable[[], _Result], Future[_Result]]]()
+        self._waiting = deque[tuple[Callable[[], Result], Future[Result]]]()
 
-    def submit(self, task: Callable[[], _Result]) -> Future[_Result]:
-        future: Future[_Result] = Future()
+    def submit(self, task: Callable[[], Result]) -> Future[Result]:
+        future: Future[Result] = Future()
         with self._lock:
             self._waiting.append((task, future))
             if self._free:
@@ -213,7 +211,7 @@ class _ThreadPool(Generic[_Result]):
                 self._free -= 1
         return future
 
-    def drop_waiting(self, result: _Result) -> None:
+    def drop_waiting(self, result: Result) -> None:
         with self._lock:
             while self._waiting:
                 self._waiting.popleft()[1].set_result(result)

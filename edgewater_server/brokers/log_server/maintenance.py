@@ -25,7 +25,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from edgewater.errors import DecodeError
 from edgewater.protocol.topics import LOG_BATCHES
@@ -42,7 +41,6 @@ from .store import LogStore, LogTopic
 from .topic_config import TopicConfig
 
 _LOG = logging.getLogger(__name__)
-T = TypeVar("T")
 SUMMARY_THRESHOLD_BYTES = 256 * 1024
 
 
@@ -305,7 +303,7 @@ class LogMaintenance:
             await self._run_in_thread(compacted.finish_replacement)
         return not partition.is_closed()
 
-    async def _run_in_thread(self, step: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, step: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, step)
 
     def close(self) -> None:

@@ -6,7 +6,7 @@ Limits: the subscribers of topics are cached, in CACHED_BYTES_MAX.
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from sys import getsizeof
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from edgewater.limits import MIB
 from edgewater.protocol.topic_filters import filter_matches
@@ -21,8 +21,6 @@ CACHED_BYTES_MAX = 32 * MIB
 _CACHED_CHARACTERS_MAX = 512
 """Longer topics are not cached, because anonymous clients can choose topics of up to 65,535 characters."""
 
-T = TypeVar("T")
-
 
 class Delivery(NamedTuple):
     """How a subscriber gets a message. `properties` has the encoded subscription identifiers."""
@@ -32,7 +30,7 @@ class Delivery(NamedTuple):
     properties: bytes = b""
 
 
-class Match(NamedTuple, Generic[T]):
+class Match[T](NamedTuple):
     """A subscriber of a topic. `own_delivery` is for the messages that it publishes itself, if it wants them."""
 
     subscriber: T
@@ -61,7 +59,7 @@ def combine_subscriptions(subscriptions: tuple[Subscription, ...]) -> Delivery:
     )
 
 
-class SubscriptionTable(Generic[T]):
+class SubscriptionTable[T]:
     """The subscriptions of subscribers of type `T`. Its length is the number of different filters.
 
     Each device subscribes to its own topic, so exact filters are looked up directly and only wildcards are scanned.

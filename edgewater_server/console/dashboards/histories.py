@@ -5,7 +5,7 @@ never has another customer's devices. Labels, units and current values are added
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from edgewater.errors import EdgewaterError
 from edgewater.protocol.streams import MINUTES, READINGS, READINGS_TEXT
@@ -20,7 +20,6 @@ from lake.views.period_cache import NeededRows, find_answer, keep_answer, query_
 NUMBER_TABLES = (READINGS, MINUTES, STORED_HOURS)
 STATE_TABLES = (READINGS, MINUTES, READINGS_TEXT)
 
-T = TypeVar("T")
 _Use = dict[str, Any]
 
 
@@ -33,7 +32,7 @@ class Histories:
         self._uses: dict[tuple[Reading, str], _Use] = {}
         self._errors: dict[Hashable, EdgewaterError] = {}
 
-    def reuse(
+    def reuse[T](
         self, key: Hashable, query: Callable[[], T], tables: tuple[str, ...], devices: Iterable[str], lookback_s: float
     ) -> T:
         """Return the result of `query`, which reads the rows of `devices` in the period and in `lookback_s` before it.

@@ -29,7 +29,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -58,8 +58,6 @@ if TYPE_CHECKING:
 
 BODY_BYTES_MAX = 1_000_000
 THREADS_MAX = 4
-
-T = TypeVar("T")
 
 
 class DashboardRequest(NamedTuple):
@@ -125,7 +123,7 @@ class _DashboardApi:
         # While the lake is slow, displays must not take the threads of the other routes.
         self._threads = ThreadPoolExecutor(THREADS_MAX, "dashboards")
 
-    async def _run_in_thread(self, work: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.wrap_future(self._threads.submit(work))
 
     @cached_property

@@ -10,7 +10,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -26,9 +26,6 @@ IDLE_S = 3600.0
 _IDLE_CHECKS = 60
 """How often in IDLE_S a file is checked for being unused."""
 _WRITE_BUFFER_BYTES = 1 << 20
-
-
-T = TypeVar("T")
 
 
 class _UploadRequest(msgspec.Struct, frozen=True):
@@ -183,7 +180,7 @@ async def _save_upload(chunks: AsyncIterator[bytes], file: UploadedFile) -> None
         raise RejectError(f"{file.name} changed while it was read; choose it again")
 
 
-def decode_request(body: bytes, kind: type[T]) -> T:
+def decode_request[T](body: bytes, kind: type[T]) -> T:
     """Raise RejectError if `body` is not the JSON of a `kind`."""
     try:
         return msgspec.json.decode(body, type=prepare_type(kind))

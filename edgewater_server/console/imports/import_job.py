@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import msgspec
 
@@ -166,5 +166,5 @@ class UploadedFile:
         return {"said": "", "result": report, "state": "imported"}
 
 
-ProcessReader: TypeAlias = Callable[[subprocess.Popen[str]], dict[str, Any]]
+type ProcessReader = Callable[[subprocess.Popen[str]], dict[str, Any]]
 """A function that reads a subprocess until it exits, and returns new values for the file's fields."""

@@ -24,7 +24,7 @@ import time
 from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -66,7 +66,6 @@ from .settings import CaSettings
 
 _HEADER_BYTES_MAX = 16 * 1024
 _BUNDLE_TIMEOUT_S = 300.0
-_TokenRequest = TypeVar("_TokenRequest", EnrollRequest, BundleRequest, JoinRequest)
 
 log = logging.getLogger("edgewater.ca")
 
@@ -215,7 +214,9 @@ class _CaRequestHandler(BaseHTTPRequestHandler):
             log.exception("a request to %s failed", self.path)
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR, "the CA failed; its log says why")
 
-    def _authenticate(self, body: bytes, kind: type[_TokenRequest]) -> _TokenRequest:
+    def _authenticate[TokenRequest: (EnrollRequest, BundleRequest, JoinRequest)](
+        self, body: bytes, kind: type[TokenRequest]
+    ) -> TokenRequest:
         """Decode a request that has a token. Raise RejectError, and count the failure, unless the token is known."""
         address = str(self.client_address[0])
         now_s = time.monotonic()

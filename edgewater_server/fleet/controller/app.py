@@ -13,7 +13,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qs
 
 import msgspec
@@ -40,7 +40,6 @@ REGISTRY_TIMEOUT_S = 20.0
 _SEEN_DEVICES_AGE_MAX_S = 10.0
 _ROUTE = re.compile(r"/v1/(deployments|devices|files|releases)(?:/([^/]+)(/[a-z]+)?)?")
 _Message = dict[str, Any]
-_Body = TypeVar("_Body")
 
 log = logging.getLogger("edgewater.controller")
 
@@ -81,7 +80,7 @@ class _Request:
             if not message["more_body"]:
                 return
 
-    async def read_json(self, body_type: type[_Body]) -> _Body:
+    async def read_json[Body](self, body_type: type[Body]) -> Body:
         body = bytearray()
         async for chunk in self.read_chunks():
             body += chunk

@@ -16,7 +16,7 @@ import ssl
 from collections.abc import Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -54,7 +54,6 @@ from .settings import ControllerSettings
 
 IDENTITIES = "identities"
 _TIMEOUT_S = 60.0
-_Response = TypeVar("_Response")
 
 
 def find_controller(directory: Path, url: str = "", identity: Path | None = None) -> ControllerClient:
@@ -188,14 +187,16 @@ class ControllerClient:
         """Continue a paused rollout. The console may only end a pause that it has made."""
         return self._call("POST", _deployment_path(name, "/resume"), RolloutStatus, RolloutRequest(by=by, seen=seen))
 
-    def _call(self, method: str, path: str, response_type: type[_Response], request: object = None) -> _Response:
+    def _call[Response](
+        self, method: str, path: str, response_type: type[Response], request: object = None
+    ) -> Response:
         try:
             body = b"" if request is None else msgspec.json.encode(request)
         except UnicodeEncodeError:
             raise RejectError("a key or a target is not UTF-8 text; check the terminal's encoding") from None
         return self._decode(self._request(method, path, body, len(body)), response_type)
 
-    def _decode(self, body: bytes, response_type: type[_Response]) -> _Response:
+    def _decode[Response](self, body: bytes, response_type: type[Response]) -> Response:
         try:
             return msgspec.json.decode(body, type=prepare_type(response_type))
         except DECODE_ERRORS as error:

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import sys
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -13,10 +12,9 @@ from edgewater.protocol.decode_errors import DECODE_ERRORS
 from edgewater.protocol.decoding_types import prepare_type
 
 _READ_TIMEOUT_S = 50.0
-_T = TypeVar("_T")
 
 
-async def run_reader(module: str, arguments: Sequence[str], result_type: type[_T]) -> _T:
+async def run_reader[T](module: str, arguments: Sequence[str], result_type: type[T]) -> T:
     """Run a module, and decode the JSON that it prints. Raise RetryError if it fails or takes too long."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", module, *arguments),

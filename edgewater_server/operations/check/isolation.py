@@ -14,21 +14,19 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar, get_type_hints
+from typing import get_type_hints
 
 import msgspec
 
 from edgewater.errors import StopError
 from edgewater.protocol.decoding_types import prepare_type
 
-T = TypeVar("T")
-
 TIMEOUT_S = 60.0
 _EXIT_TIMEOUT_S = 10.0
 _FRAME = re.compile(r'File "(.+)", line (\d+) in <module>')
 
 
-def run_isolated(
+def run_isolated[T](
     function: str, arguments: Mapping[str, object], result_type: type[T], file: Path, file_count: int = 1
 ) -> T:
     """Call `module:function` and return its result. Both are passed as JSON, and decoded by their annotations.

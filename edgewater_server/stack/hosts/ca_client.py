@@ -5,7 +5,6 @@ Limits: a response has at most _RESPONSE_BYTES_MAX bytes, and each network opera
 
 import http.client
 import ssl
-from typing import TypeVar
 
 import msgspec
 
@@ -28,10 +27,9 @@ TIMEOUT_S = 10.0
 _RESPONSE_BYTES_MAX = 4 * RESPONSE_BYTES_MAX
 """Beside the revocation lists, a response can have all password hashes and the names of all devices."""
 _PEM_END = "-----END CERTIFICATE-----\n"
-T = TypeVar("T")
 
 
-def ask_ca(context: ssl.SSLContext, url: str, path: str, request: msgspec.Struct | None, kind: type[T]) -> T:
+def ask_ca[T](context: ssl.SSLContext, url: str, path: str, request: msgspec.Struct | None, kind: type[T]) -> T:
     """POST `request`, or send a GET if it is None. Raise StopError for a refusal, and otherwise RetryError."""
     host, port = parse_ca_url(url)
     # A server with a single port tells these requests from MQTT by the protocol that they announce.

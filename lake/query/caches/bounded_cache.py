@@ -3,12 +3,9 @@
 from collections import OrderedDict
 from collections.abc import Hashable
 from threading import Lock
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class BoundedCache(Generic[T]):
+class BoundedCache[T]:
     """Holds at most `entries_max` values of `bytes_max` in total. It is thread-safe."""
 
     def __init__(self, entries_max: int, bytes_max: int) -> None:

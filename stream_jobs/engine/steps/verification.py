@@ -155,7 +155,7 @@ def _find_suspects(
 
     # The rows of a key without a device can come from any device.
     devices = [span.devices if is_by_device or not suspects else None for span in changed]
-    return suspects, merge_spans(map(Span, starts, ends, devices))
+    return suspects, merge_spans(map(Span, starts, ends, devices, strict=True))
 
 
 def _handle_difference(history: History, checkpoint: Checkpoint, summary: _Summary, horizon: int) -> None:

@@ -17,7 +17,6 @@ closed sessions. When the oldest is evicted, one of its records may be appended 
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum
-from typing import TypeVar
 
 import msgspec
 
@@ -34,8 +33,6 @@ _CLOSE = Kind.CLOSE
 _IN = Kind.IN
 
 SessionKey = tuple[str, int]
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class RejectReason(Enum):
@@ -281,7 +278,7 @@ class BridgePartitionState:
             in_flight.turn += 1
 
 
-def _put_bounded(store: OrderedDict[K, V], key: K, value: V, size_max: int) -> None:
+def _put_bounded[K, V](store: OrderedDict[K, V], key: K, value: V, size_max: int) -> None:
     """Store an entry, and evict the oldest one if there are more than `size_max`."""
     store[key] = value
     store.move_to_end(key)

@@ -2,14 +2,12 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 _CANCEL_TIMEOUT_S = 1.0
 
-T = TypeVar("T")
 
-
-def run_event_loop(main: Coroutine[Any, Any, T]) -> T:
+def run_event_loop[T](main: Coroutine[Any, Any, T]) -> T:
     """Run `main` like `asyncio.run`, but wait only _CANCEL_TIMEOUT_S for cancelled tasks.
 
     `asyncio.run` could hang forever, because aiokafka's tasks swallow a cancellation that arrives while they connect to

@@ -7,7 +7,7 @@ log client that the micro-batch thread uses.
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from edgewater.errors import FencedError, RetryError
 from edgewater.protocol.topics import LOG_BATCHES
@@ -29,8 +29,6 @@ from .resume_position import (
 )
 from .step_catch_up import StepCatchUp
 from .upgrade_offsets import build_upgrade_updates, find_jobs_ahead, list_old_positions
-
-T = TypeVar("T")
 
 _RESTORE_ATTEMPTS_MAX = 3
 
@@ -198,7 +196,7 @@ class PartitionRestorer:
         if (self._client_generation, log.connections) != self._restored_connection:
             raise FencedError("reconnected to the log, which may have been truncated meanwhile")
 
-    def query_log(self, request: Callable[[], T]) -> T:
+    def query_log[T](self, request: Callable[[], T]) -> T:
         """Call `request`. If it fails, close the log client so that the next call reconnects, and raise RetryError."""
         try:
             return request()

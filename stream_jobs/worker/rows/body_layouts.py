@@ -14,7 +14,6 @@ Limits: only bodies of up to BODY_BYTES_MAX are matched, and at most LAYOUTS_MAX
 
 import struct
 from itertools import pairwise
-from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
@@ -25,7 +24,6 @@ from stream_jobs.jobs.arrow_columns import DecodedBatch
 BODY_BYTES_MAX = 2 * KIB
 LAYOUTS_MAX = 1024
 
-G = TypeVar("G")
 
 _Slots = list[tuple[int, int]]
 """For each fixed-width column, its position in the decoded batch and the index of its values among a body's pieces."""
@@ -37,7 +35,7 @@ def _make_key(header: Header, pieces: tuple[bytes, ...]) -> _LayoutKey:
     return header.stream, header.body_version, gateway, header.rows, pieces[::2]
 
 
-class BodyLayouts(Generic[G]):
+class BodyLayouts[G]:
     """The layouts seen in one micro-batch, each with the group `G` that its batches belong to."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ Limits: the backoff grows from RETRY_FIRST_S to RETRY_MAX_S. The caller can abor
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from edgewater.errors import RetryError
 from edgewater.system.backoff import Backoff
@@ -26,14 +26,12 @@ from stream_jobs.worker.rows.micro_batch import PhaseTimer
 RETRY_FIRST_S = 0.1
 RETRY_MAX_S = 5.0
 
-T = TypeVar("T")
-
 
 class AbandonedError(RetryError):
     """The operation was abandoned, because the partitions were revoked or the worker is stopping."""
 
 
-def retry_until_aborted(
+def retry_until_aborted[T](
     action: Callable[[], T], should_abort: Callable[[], bool], woken: threading.Event, report: Callable[[str], None]
 ) -> T:
     """Call `action`, and retry with backoff while it raises RetryError.

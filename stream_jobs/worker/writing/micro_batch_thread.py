@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from edgewater.status.health import process_health
 
 from .micro_batch_commit import AbandonedError
-
-T = TypeVar("T")
 
 
 class MicroBatchThread:
@@ -24,7 +21,7 @@ class MicroBatchThread:
     def is_busy(self) -> bool:
         return self._pending_actions > 0
 
-    async def run(self, action: Callable[[], T]) -> T:
+    async def run[T](self, action: Callable[[], T]) -> T:
         """Return the result of `action`. Raise AbandonedError after `close()`."""
         if self._is_closed:
             raise AbandonedError("the worker has ended")

@@ -16,9 +16,8 @@ import importlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-Test = TypeVar("Test", bound=Callable[..., Any])
 YES = "yes"
 
 
@@ -32,7 +31,9 @@ class Row:
     kafka: str
 
 
-def shows(client: str, feature: str, *, embedded: str = YES, kafka: str = YES) -> Callable[[Test], Test]:
+def shows[Test: Callable[..., Any]](
+    client: str, feature: str, *, embedded: str = YES, kafka: str = YES
+) -> Callable[[Test], Test]:
     """Declare that the test exercises `feature` with `client` on both logs, with these outcomes. May be repeated."""
 
     def mark(test: Test) -> Test:

@@ -2,12 +2,11 @@
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from edgewater.errors import RetryError
 from lake.stores.storage import DirectoryStorage
 
-T = TypeVar("T")
 OPERATIONS = ("create", "read", "list", "delete", "sync", "open_output", "sync_files", "size")
 
 
@@ -20,7 +19,7 @@ class FailingStorage(DirectoryStorage):
         self._answer_lost = answer_lost
         self.failed = ""
 
-    def _perform(self, name: str, path: str, operation: Callable[[], T]) -> T:
+    def _perform[T](self, name: str, path: str, operation: Callable[[], T]) -> T:
         self._calls_until_failure -= 1
         if self._calls_until_failure:
             return operation()

@@ -10,7 +10,6 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from pyarrow import parquet
@@ -29,7 +28,6 @@ from .lake_workload import LakeWorkload
 from .log_workload import LogWorkload
 from .spool_workload import SpoolWorkload
 
-T = TypeVar("T")
 DISK_FAULTS = [
     pytest.param(errno.EIO, True, id="EIO once"),
     pytest.param(errno.ENOSPC, False, id="ENOSPC from then on"),
@@ -85,7 +83,7 @@ def test_lake_loses_nothing_when_any_disk_call_fails(disks: Path, error_number: 
     _check_counts("lake", counts)
 
 
-def _retry(operation: Callable[..., T], *arguments: object) -> T:
+def _retry[T](operation: Callable[..., T], *arguments: object) -> T:
     for _ in range(RETRIES_MAX):
         with suppress(RetryError):
             return operation(*arguments)

@@ -21,13 +21,11 @@ import threading
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tests.support.wait import DEADLINE_S
 
 CHUNK_BYTES = 64 << 10
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -90,7 +88,7 @@ class LinkProxy:
         self._thread.join(DEADLINE_S)
         self._loop.close()
 
-    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(DEADLINE_S)
 
     async def _close(self) -> None:

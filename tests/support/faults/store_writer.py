@@ -9,7 +9,6 @@ Checkpoints are frequent. Each step is tried up to `_TRIES` times on RetryError.
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar
 
 import lake
 from edgewater.errors import RetryError
@@ -23,10 +22,8 @@ ROWS = 20
 STATE_BYTES = 20_000
 _TRIES = 10
 
-T = TypeVar("T")
 
-
-def _retry(step: Callable[[], T]) -> T:
+def _retry[T](step: Callable[[], T]) -> T:
     for left in reversed(range(_TRIES)):
         try:
             return step()

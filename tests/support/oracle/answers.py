@@ -38,7 +38,7 @@ def describe_difference(actual: Answer, expected: Answer, *, is_ordered: bool = 
         return f"{len(actual.rows)} rows, expected {len(expected.rows)}"
     pairs = (actual.rows, expected.rows) if is_ordered else (_sort(actual.rows), _sort(expected.rows))
     for actual_row, expected_row in zip(*pairs, strict=True):
-        if not all(map(_is_equal, actual_row, expected_row)):
+        if not all(map(_is_equal, actual_row, expected_row, strict=True)):
             return f"got {actual_row!r:.300}, expected {expected_row!r:.300}"
     return None
 

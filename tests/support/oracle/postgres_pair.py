@@ -55,7 +55,7 @@ class PostgresPair:
             for answer in (expected, actual):
                 answer.rows.sort(key=str)
         for number, (expected_row, row) in enumerate(zip(expected.rows, actual.rows, strict=True)):
-            if not all(map(_is_same_value, expected.kinds, expected_row, row)):
+            if not all(map(_is_same_value, expected.kinds, expected_row, row, strict=True)):
                 return f"{sql}\n  row {number} is {row}, not {expected_row}"
         return ""
 

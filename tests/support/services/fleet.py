@@ -17,7 +17,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import lake
 from edgewater.status.status_file import read_status
@@ -34,7 +34,6 @@ from tests.support.services.running_stack import RunningStack
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import DEADLINE_S, until
 
-T = TypeVar("T")
 _HOST = "127.0.0.1"
 _OFFLINE_AFTER_S = DEADLINE_S / 4
 _OBSERVER = "observer"
@@ -121,7 +120,7 @@ class Fleet:
         assert status is not None, f"no controller has started\n{self.format_logs()}"
         return ControllerClient(status["url"], self.operator_identity)
 
-    def wait(self, condition: Callable[[], T | None], what: str, timeout_s: float = DEADLINE_S) -> T:
+    def wait[T](self, condition: Callable[[], T | None], what: str, timeout_s: float = DEADLINE_S) -> T:
         """Like `until`, but a failure shows the logs."""
         try:
             return until(condition, timeout_s, what)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from edgewater.protocol.topics import LOG_BATCHES
 from edgewater_server.brokers.kafka.nodes import KafkaCluster, KafkaSettings
@@ -19,8 +19,6 @@ from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, kafka_errors
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.wait import until
-
-T = TypeVar("T")
 
 
 class _ManagedCluster(KafkaCluster):
@@ -58,7 +56,7 @@ class KafkaNodes:
             reconnect_backoff_max_ms=500,
         )
 
-    def _call_admin(self, request: Callable[[Any], T]) -> T:
+    def _call_admin[T](self, request: Callable[[Any], T]) -> T:
         """Call `request` with an admin client until a node responds. The cluster may still advertise dead nodes."""
 
         def answer() -> tuple[T] | None:

@@ -13,7 +13,7 @@ that they have in common, so that is enough for 75,000 hosts or more.
 import re
 from collections.abc import Callable
 from sys import getsizeof
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from edgewater.limits import MIB, STRING_BYTES_MAX
 from edgewater.protocol.reading_values import convert_declared_string
@@ -41,7 +41,6 @@ _LINE_END = re.compile(
     re.VERBOSE,
 )
 
-_Part = TypeVar("_Part", bound=str | tuple[object, ...])
 DecodePoint = Callable[[str, dict[str, Any]], list[DecodedItem]]
 """The general path, which takes (topic, point). It returns no items if the mapping rejects the point."""
 
@@ -149,9 +148,9 @@ class SeriesCache:
         series = self._known_lines[key] = (layout.device, layout.fields[0][0], layout.bytes)
         self._budget.charge(ENTRY_BYTES + getsizeof(key) + getsizeof(start) + getsizeof(series))
 
-    def _share(self, part: _Part) -> _Part:
+    def _share[Part: str | tuple[object, ...]](self, part: Part) -> Part:
         """Return the cache's one copy of a string, or of a tuple of strings or of their pairs."""
-        shared: _Part | None = self._shared_parts.get(part)
+        shared: Part | None = self._shared_parts.get(part)
         if shared is None:
             shared = self._shared_parts[part] = part
             self._budget.charge(ENTRY_BYTES + measure_bytes(part))

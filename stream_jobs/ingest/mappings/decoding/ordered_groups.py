@@ -1,12 +1,11 @@
 """Group the messages of a run without changing the order of any device's messages. No I/O."""
 
 from collections.abc import Hashable, Iterable, Sequence
-from typing import TypeVar
-
-Key = TypeVar("Key", bound=Hashable)
 
 
-def group_in_order(keys: Sequence[Key], devices: Iterable[str | None]) -> list[tuple[Key, Sequence[int]]]:
+def group_in_order[Key: Hashable](
+    keys: Sequence[Key], devices: Iterable[str | None]
+) -> list[tuple[Key, Sequence[int]]]:
     """Return groups of indexes that have the same key. A device that is None may be any of the others.
 
     >>> group_in_order("xyxyx", "abbac")

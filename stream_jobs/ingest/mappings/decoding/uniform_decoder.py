@@ -149,7 +149,7 @@ class UniformDecoder:
     def _decode_by_kind(self, shape: JsonShape, run: _Run, indexes: Sequence[int]) -> Iterator[RunPart]:
         """Divide messages of one shape further, because some are odd, or their strings stand for different things."""
         group = _select(run, indexes)
-        kinds = [*map(shape.classify, group.objects, group.payloads)]
+        kinds = [*map(shape.classify, group.objects, group.payloads, strict=True)]
         for kind, positions in group_in_order(kinds, map(self._find_device, group.topics)):
             items = None
             if kind is not None and RUN_MESSAGES_MIN <= len(positions) < len(indexes):
@@ -309,7 +309,7 @@ class UniformDecoder:
         def resolve(topic: str, *values: object) -> str:
             return self._general.resolve_device(rule, topic, dict(zip(paths, values, strict=True)).get)
 
-        return [*map(resolve, topics, *(fields[path] for path in paths))]
+        return [*map(resolve, topics, *(fields[path] for path in paths), strict=True)]
 
 
 def _select(run: _Run, indexes: Sequence[int]) -> _Run:

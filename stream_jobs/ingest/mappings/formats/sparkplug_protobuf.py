@@ -155,4 +155,7 @@ def _read_dataset(dataset: Any) -> list[dict[str, Any]]:
     has_full_rows = all(len(row.elements) == width for row in dataset.rows)
     if not (has_distinct_names and has_full_rows and len(dataset.types) == width):
         raise DecodeError("a Sparkplug dataset needs a distinct name, a type and a cell in each row for every column")
-    return [dict(zip(columns, map(read_value, row.elements, dataset.types), strict=True)) for row in dataset.rows]
+    return [
+        dict(zip(columns, map(read_value, row.elements, dataset.types, strict=True), strict=True))
+        for row in dataset.rows
+    ]

@@ -458,7 +458,7 @@ class KafkaMapping:
                 ms * 1000 if (ms := record.timestamp or 0) >= _TIMESTAMP_MIN_MS else time_us for record in group
             ]
             if delays_us:
-                received_us = [*map(operator.add, received_us, delays_us[first : first + len(group)])]
+                received_us = [*map(operator.add, received_us, delays_us[first : first + len(group)], strict=True)]
 
             added = self._handler.handle_uniform(topics, payloads, received_us, add_alike) if session else 0
             record_count += added

@@ -51,7 +51,7 @@ class DeviceActivity:
         """Add items that are signs of life, unless their `last_seen` is unchanged."""
         rows = items.rows_per_item
         live_devices = items.devices
-        offsets_us = zip(items.devices, map(operator.sub, items.times_us, received_us), strict=True)
+        offsets_us = zip(items.devices, map(operator.sub, items.times_us, received_us, strict=True), strict=True)
         if last_seen is None and not items.untimed:
             self.clock_offsets_us.update(offsets_us)
         elif len(items.untimed) < len(items.devices):

@@ -181,7 +181,7 @@ class BatchColumns:
         if self._row_counts.count(1) == len(values):
             return _to_array(typecode, values)
         packed = map(struct.Struct(typecode).pack, values)
-        return array(typecode, b"".join(map(operator.mul, packed, self._row_counts)))
+        return array(typecode, b"".join(map(operator.mul, packed, self._row_counts, strict=True)))
 
 
 def _create_dictionary() -> dict[str, int]:

@@ -1,10 +1,10 @@
 """Topics, names, acknowledgement messages, and the wire format with its golden bytes."""
 
-import contextlib
-import sys
+import threading
 import zlib
 from array import array
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -59,9 +59,19 @@ def test_stream_name_must_be_an_identifier() -> None:
             check_stream(wrong)
 
 
-@pytest.mark.parametrize("kilobyte", [b"\x91" * 1100 + b"\xc0", b"\x81\xa1a" * 1100 + b"\xc0"])
-def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
+def _run_on_small_stack(function, *arguments):
+    """Compiled code may recurse as far as its thread's stack allows, and the usual stack holds any of our messages."""
+    previous_size = threading.stack_size(128 * 1024)
+    try:
+        with ThreadPoolExecutor(1) as executor:
+            return executor.submit(function, *arguments).result()
+    finally:
+        threading.stack_size(previous_size)
+
+
+def test_deeply_nested_message_raises_decode_error() -> None:
     """The decoder skips unknown trailing fields recursively, so this once crashed it with RecursionError."""
+    nested = b"\x91" * 4000 + b"\xc0"
     hello = b"\x94\x01\xc4\x08" + bytes(8) + b"\x90"
     report = msgspec.to_builtins(CounterReport(calls=1, failed=1, missed=1))
     for decode, start in (
@@ -73,13 +83,8 @@ def test_deeply_nested_message_raises_decode_error(kilobyte: bytes) -> None:
         (decode_checkpoint, b"\x96\x01\xa0\x01\xc4\x00\x01"),
         (decode_from_function, b"\xdc" + (len(report) + 1).to_bytes(2) + b"".join(map(msgspec.msgpack.encode, report))),
     ):
-        if sys.version_info < (3, 12):
-            with pytest.raises(DecodeError, match="recursion"):
-                decode(start + kilobyte)
-        else:
-            # Later Pythons let compiled code recurse deeper, so the decoder may succeed in skipping the field.
-            with contextlib.suppress(DecodeError):
-                decode(start + kilobyte)
+        with pytest.raises(DecodeError, match="Stack overflow"):
+            _run_on_small_stack(decode, start + nested)
 
 
 def test_hello_and_acknowledgement_round_trip() -> None:

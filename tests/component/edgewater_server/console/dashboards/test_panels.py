@@ -3,7 +3,6 @@
 import json
 import math
 import shutil
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -160,12 +159,9 @@ def test_failing_sql_affects_only_its_own_panel_and_cannot_write_or_read_files(s
     assert get_devices(value["values"]) == ["d01"]
 
 
-def test_deep_sql_is_answered_or_refused_depending_on_pythons_json_parser(snapshot: InternalSnapshot) -> None:
+def test_deeply_nested_sql_is_answered(snapshot: InternalSnapshot) -> None:
     (panel,) = query(snapshot, {"kind": "sql", "sql": "SELECT 1" + "+1" * 900 + " AS n"})["panels"]
-    if sys.version_info < (3, 12):
-        assert "nested too deeply" in panel["error"]
-    else:
-        assert panel["rows"] == [["901"]]
+    assert panel["rows"] == [["901"]]
 
 
 def test_sql_chart_has_room_for_twelve_complete_lines(snapshot: InternalSnapshot) -> None:
