@@ -27,7 +27,12 @@ from tests.support.services.servers import EmbeddedLog, EmbeddedMqtt, Kafka, Ser
 from tests.support.tracked_reads import record_tracked_reads
 from tests.support.wait import PATIENCE
 
-pytest_plugins = ("tests.support.skips", "tests.support.timings")
+pytest_plugins = (
+    "tests.support.hangs",
+    "tests.support.shared_databases",
+    "tests.support.skips",
+    "tests.support.timings",
+)
 
 # There is no deadline, because a shared machine pauses, and no example database, because it would carry state from
 # run to run. Hypothesis's own profile for CI=true would ignore the seed.
