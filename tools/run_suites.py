@@ -1,7 +1,7 @@
 """Run the tests with fixed seeds, in parts, and print a table of the results.
 
     python -m tools.run_suites --quick         make test: what needs only Python
-    python -m tools.run_suites --ci            make test-ci: the other tests that are not marked `extended`
+    python -m tools.run_suites --ci            make test-ci: the demo, the checks, and all tests that are not `extended`
     python -m tools.run_suites                 make test-all: every test and check
     python -m tools.run_suites deploy faults   only the parts whose names contain these words
     python -m tools.run_suites --shard 2/6     the second of six shares, for one machine of several
@@ -24,6 +24,7 @@ from tests.repository.sources import ROOT, project_files
 from tests.support.ports import DEFAULT_PORTS, block_ports
 from tests.support.seeds import SEED_VARIABLE, current_seed
 from tests.support.tracked_reads import READS_VARIABLE
+from tools.suite_growth import load_cpu_times, print_growth, read_timings, save_cpu_times, sum_by_file
 from tools.suite_parts import PYTEST, QUICK_FOLDERS, Part, list_test_parts
 from tools.suite_results import Results, hash_files
 from tools.suite_schedule import divide_parts, load_times, save_times
@@ -39,9 +40,10 @@ _FIRST_PART = "repository"
 _MAKE = ("make", "--no-print-directory")
 
 _CHECKS = (
-    Part("lint types imports", (*_MAKE, "lint", "types", "imports")),
-    Part("audit", (*_MAKE, "audit")),
-    Part("light-install build", (*_MAKE, "light-install", "build")),
+    # With an environment of their own, they show that each installs all that it needs.
+    Part("make demo test", (*_MAKE, "demo", "test", "VENV=.cache/fresh"), in_ci=True),
+    Part("static checks", (*_MAKE, "--keep-going", "types", "imports", "light-install", "docs", "console"), in_ci=True),
+    Part("lint audit build", (*_MAKE, "lint", "audit", "build")),
     Part("rehearse-release", (*_MAKE, "rehearse-release")),
 )
 _EVERY_CRASH_POINT = Part("every crash point", (*PYTEST, "tests/faults/test_crash_points.py", "-k", "another_test"))
@@ -136,12 +138,16 @@ def print_slowest(parts: Sequence[Part], results: Results) -> None:
     print("\nThe slowest parts:")
     for name in sorted(times_s, key=lambda name: -times_s[name])[:_SLOWEST_SHOWN]:
         print(f"{name:<55} {times_s[name]:7.0f}")
-        timings = results.path(name, ".tsv")
-        if timings.exists():
-            tests = [line.rsplit("\t", 3) for line in timings.read_text("utf-8").splitlines()]
-            cpu_s = sum(float(seconds) for *_, seconds in tests)
-            wall_s, slowest = max((float(seconds), test) for test, _, seconds, _ in tests)
-            print(f"    {cpu_s:.0f} s of CPU time; the slowest test takes {wall_s:.0f} s: {slowest}")
+        if timings := read_timings(results.path(name, ".tsv")):
+            cpu_s = sum(timing.cpu_s for timing in timings)
+            slowest = max(timings, key=lambda timing: timing.wall_s)
+            print(f"    {cpu_s:.0f} s of CPU time; the slowest test takes {slowest.wall_s:.0f} s: {slowest.test}")
+
+
+def _sum_ci_cpu_times(parts: Sequence[Part], results: Results) -> dict[str, float]:
+    return sum_by_file(
+        timing for part in parts if part.in_ci for timing in read_timings(results.path(part.name, ".tsv"))
+    )
 
 
 def _run_quick_tests() -> int:
@@ -170,12 +176,12 @@ def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", help="run only the parts whose names contain one of these")
     parser.add_argument("--quick", action="store_true", help="run the tests that need only Python")
-    parser.add_argument("--ci", action="store_true", help="run the other tests that are not marked `extended`")
+    parser.add_argument("--ci", action="store_true", help="run what CI runs after the linter")
     # Most parts wait for processes much of the time.
     parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 2, help="parts that run at the same time")
     parser.add_argument("--shard", type=_parse_shard, default=(1, 1), metavar="K/N", help="run one of N shares")
     parser.add_argument("--list", action="store_true", help="print the names of the parts instead of running them")
-    parser.add_argument("--save-times", action="store_true", help="order later runs by the times of the last one")
+    parser.add_argument("--save-times", action="store_true", help="store the times of the last run")
     return parser
 
 
@@ -202,6 +208,7 @@ def main() -> int:
     results = Results(ROOT / ".cache" / "test-results", tree, current_seed())
     if options.save_times:
         save_times({part.name: results.read_pass(part.name) for part in all_parts})
+        save_cpu_times(_sum_ci_cpu_times(all_parts, results))
         return 0
 
     _download_jars(parts)
@@ -215,6 +222,7 @@ def main() -> int:
 
     _print_table(parts, results, time.monotonic() - started_s)
     print_slowest(parts, results)
+    print_growth(load_cpu_times(), _sum_ci_cpu_times(parts, results))
 
     project_files.cache_clear()
     if hash_files(ROOT, project_files()) != tree:

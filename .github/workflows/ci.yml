@@ -27,12 +27,6 @@ jobs:
           python-version-file: .python-version
       - run: .ci/run lint
 
-  checks:
-    needs: lint
-    uses: ./.github/workflows/on-debian.yml
-    with:
-      command: .ci/run checks
-
   # The other jobs run these tests only under imitation. Once this job has passed, remove `continue-on-error`,
   # and update README.md, docs/install.md and docs/reference/tested.md, which say that no real Mac was used.
   macos:

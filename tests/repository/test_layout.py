@@ -82,9 +82,19 @@ def test_every_command_belongs_to_one_feature():
 
 
 def test_every_test_file_is_in_exactly_one_part_of_ci():
-    parts = [part for part in list_test_parts(ROOT) if part.in_ci or part.name in QUICK_FOLDERS]
+    commands = {part.name: part.command for part in list_test_parts(ROOT) if part.in_ci}
+    commands["make test"] = [f"tests/{folder}" for folder in QUICK_FOLDERS]
     for path in list_test_files("tests"):
         names = {str(place.relative_to(ROOT)) for place in (path, *path.parents) if ROOT in place.parents}
-        ignored = f"--ignore={path.relative_to(ROOT)}"
-        owners = [part.name for part in parts if names & set(part.command) and ignored not in part.command]
+        owners = [name for name, command in commands.items() if names & set(command)]
         assert len(owners) == 1, (path, owners)
+
+
+def test_every_file_with_extended_tests_is_in_exactly_one_extended_part():
+    parts = [part for part in list_test_parts(ROOT) if not part.in_ci]
+    for path in list_test_files("tests"):
+        if "extended" in path.read_text("utf-8"):
+            names = {str(place.relative_to(ROOT)) for place in (path, *path.parents) if ROOT in place.parents}
+            ignored = f"--ignore={path.relative_to(ROOT)}"
+            owners = [part.name for part in parts if names & set(part.command) and ignored not in part.command]
+            assert len(owners) == 1, (path, owners)

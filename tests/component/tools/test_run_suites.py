@@ -8,6 +8,7 @@ import pytest
 from tests.repository.sources import ROOT
 from tools import run_suites
 from tools.run_suites import print_slowest, run_parts
+from tools.suite_growth import print_growth
 from tools.suite_parts import PYTEST, Part, list_test_parts
 from tools.suite_results import Results, Tree, hash_files
 from tools.suite_schedule import divide_parts
@@ -197,3 +198,25 @@ def test_shards_have_each_part_once_and_the_longest_first(count, expected):
     parts = [Part(name, ()) for name in "abcdn"]
     shards = divide_parts(parts, {"a": 50, "b": 100, "c": 450, "d": 200}, count)
     assert ["".join(part.name for part in shard) for shard in shards] == expected
+
+
+def test_small_folders_share_a_part_in_ci_and_keep_their_own_extended_parts(tmp_path):
+    for name in ("old_site", "lived_sites"):
+        (tmp_path / "tests/e2e" / name).mkdir(parents=True)
+        (tmp_path / "tests/e2e" / name / "test_a.py").write_text("@pytest.mark.extended\ndef test_more(): ...")
+
+    in_ci, *extended = list_test_parts(tmp_path)
+
+    assert in_ci.command == (*PYTEST, "tests/e2e/lived_sites", "tests/e2e/old_site", "-m", "not extended")
+    assert [part.name for part in extended] == ["e2e/lived_sites extended", "e2e/old_site extended"]
+
+
+def test_growth_names_the_slower_and_the_new_file_but_not_a_slower_machine(capsys):
+    stored_s = {"long.py": 100, "steady.py": 10, "slower.py": 10}
+
+    print_growth(stored_s, {"long.py": 200, "steady.py": 20, "slower.py": 50, "new.py": 7})
+
+    output = capsys.readouterr().out
+    assert "2.00 times its stored time" in output
+    assert "grown by +37 s" in output
+    assert output.splitlines()[-4:-2] == ["    +30 s  slower.py", "     +7 s  new.py"]
