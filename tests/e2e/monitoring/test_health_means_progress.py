@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from edgewater.status.conditions import LOSS_REPORT_S
+from tests.support.cases import extended_except
 from tests.support.faults.breakable_plant import Plant, suspend
 from tests.support.faults.chaos_disk import small_disk
 from tests.support.processes import ROOT
@@ -32,6 +33,8 @@ STATED_S = {
 LOAD_ALLOWANCE_S = 30 * PATIENCE
 """The stated times are those of a machine that is not overloaded."""
 QUIET_S = 20
+PAUSE_S = 1.0
+"""Without a pause between readings, the command `status` would keep one core busy."""
 PAST_LOSS = re.compile(
     r'warning: device camera has dropped|edgewater_warning.*"device",name="(camera)?"} 1$|edgewater_warnings 1$'
 )
@@ -146,6 +149,7 @@ def list_failures() -> list[Failure]:
 
 
 def read_findings(directory: Path, surfaces: Iterable[str] = SURFACES) -> Findings:
+    time.sleep(PAUSE_S)
     return {surface: SURFACES[surface](directory) for surface in surfaces}
 
 
@@ -235,7 +239,7 @@ def test_busy_stack_stays_quiet(plant: Plant) -> None:
         assert not any(findings.values()), f"not quiet: {findings}"
 
 
-@pytest.mark.parametrize("name", ROUNDS)
+@pytest.mark.parametrize("name", extended_except(ROUNDS, "devices and user code", "services"))
 def test_failure_is_named_everywhere_until_it_is_repaired(plant: Plant, name: str) -> None:
     if name == "disk":
         requires("small-disk")
@@ -243,6 +247,7 @@ def test_failure_is_named_everywhere_until_it_is_repaired(plant: Plant, name: st
     run_round(plant, ROUNDS[name], ["status"] if name == "console" else SURFACES)
 
 
+@pytest.mark.extended
 def test_suspended_services_for_other_machines_are_named(tmp_path: Path) -> None:
     with fleet_under_up(tmp_path) as fleet:
         server = SimpleNamespace(directory=fleet.data_dir)

@@ -225,6 +225,7 @@ def test_engine_job_mapping_and_gateway_are_listed_and_a_clean_stop_is_no_failur
         until(lambda: get_states() == dict.fromkeys(names, "stopped"))
 
 
+@pytest.mark.extended
 def test_import_warns_about_rows_that_a_worker_on_another_machine_will_expire(tmp_path: Path) -> None:
     (tmp_path / "old.csv").write_text("time,temperature\n2020-01-01T00:00:00Z,21\n")
     with ExitStack() as exits:

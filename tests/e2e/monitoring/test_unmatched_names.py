@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
@@ -47,6 +49,7 @@ file = "results.jsonl"
 """
 
 
+@pytest.mark.extended
 def test_up_and_status_warn_until_each_name_is_corrected_or_appears(tmp_path: Path) -> None:
     texts = {"boiler.py": FUNCTION, "house.py": STEPS, "means.sql": "FROM readings WHERE name = 'pressure'"}
     for name, text in {**texts, "edgewater.toml": SETTINGS.replace("results.jsonl", str(tmp_path / "out"))}.items():
