@@ -41,6 +41,7 @@ def _wait_for_stable_brokers(chain: Chain) -> dict[str, Any]:
     return broker_urls
 
 
+@pytest.mark.extended
 def test_devices_fail_over_from_a_killed_broker_and_return_with_each_row_landing_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record_property
 ) -> None:

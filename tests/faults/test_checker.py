@@ -23,6 +23,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.schema import READINGS
 from lake.tables.staging import PositionUpdate
 from tests.faults.chain import FUNCTION
+from tests.support.cases import extended_except
 from tests.support.data.lake_rows import START_US
 from tests.support.data.spooled import DEVICE, append_batches, batch, open_spool
 from tests.support.faults.chaos_checker import (
@@ -195,7 +196,9 @@ def _without_sizes(monkeypatch: pytest.MonkeyPatch) -> SnapshotWatch:
     return SnapshotWatch(transactions=1)
 
 
-@pytest.mark.parametrize("name", SABOTAGES)
+@pytest.mark.parametrize(
+    "name", extended_except(SABOTAGES, "a row is gone", "a row is there twice", "an aggregate is gone")
+)
 def test_checker_detects_corrupted_rows_by_sql_by_file_and_at_the_end(
     name: str, pipeline: DrainedPipeline, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,6 +311,7 @@ def test_run_watch_detects_rows_missing_from_both_ledger_and_lake(
     assert watch.lost_ends(tmp_path) == [f"run 0 of {DEVICE} made 195 rows, 10 have landed"]
 
 
+@pytest.mark.extended
 def test_run_watch_tolerates_the_worst_case_loss_of_a_killed_agent(embedded_mqtt, tmp_path: Path) -> None:
     """The agent is paused until its function blocks, and is then killed. Random faults rarely produce this case."""
     runs = tmp_path / "runs"

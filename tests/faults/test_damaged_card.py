@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import extended_except
 from tests.support.faults.chaos_disk import full_disk, small_disk
 from tests.support.faults.used_card import Outcome, used_card
 from tests.support.required import requires
@@ -107,7 +108,9 @@ def test_intact_card_delivers_its_backlog_and_has_every_file_that_a_start_reads(
 @pytest.mark.parametrize(
     ("image", "pattern", "damage"),
     [
-        pytest.param(image, pattern, damage, marks=() if damage == "zeroed" else pytest.mark.extended)
+        pytest.param(
+            image, pattern, damage, marks=() if (image, damage) == ("killed", "zeroed") else pytest.mark.extended
+        )
         for image, pattern in (("killed", "*"), ("stopped", "spool/spool.sqlite*"))
         for damage in DAMAGES
     ],
@@ -130,7 +133,7 @@ def test_agent_measures_connects_and_reports_whichever_file_is_damaged(card, int
     assert not violations, "\n".join(violations)
 
 
-@pytest.mark.parametrize("fault", ["full", "read-only"])
+@pytest.mark.parametrize("fault", extended_except(["full", "read-only"], "full"))
 def test_deployment_starts_from_the_copy_of_its_state_on_an_unwritable_card(card, intact, fault):
     requires("small-disk")
     shutil.rmtree(card.folder)

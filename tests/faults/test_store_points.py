@@ -17,6 +17,7 @@ POINTS = ("lake.probe.before_link:1", "lake.probe.after_link:1", "lake.probe.aft
 TRANSACTIONS = 2
 
 
+@pytest.mark.extended
 def test_lake_is_created_on_the_next_attempt_after_a_kill_during_the_store_probe(
     moto: Moto, monkeypatch: pytest.MonkeyPatch
 ) -> None:

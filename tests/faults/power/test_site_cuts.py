@@ -1,7 +1,7 @@
 """Power cuts of a whole site double nothing, and with default settings they lose no acknowledged message.
 
-    pytest tests/faults/power/test_site_cuts.py -m "not extended"   the five cuts of CI
-    pytest tests/faults/power/test_site_cuts.py -m extended         fifty cuts, in five cases
+    pytest tests/faults/power/test_site_cuts.py -m "not extended"   the three cuts of CI
+    pytest tests/faults/power/test_site_cuts.py -m extended         two more, and fifty cuts in five cases
 
 `up --unattended` runs on a loop-mounted ext4, with four sensors, a function, a job and an alarm with a file receiver.
 Twenty of the fifty cuts have `sync_before_ack = false`. Without root or a loop device, the tests are skipped.
@@ -172,6 +172,7 @@ def test_cuts_with_default_settings_lose_and_double_nothing(tmp_path, seed):
     run_cuts(tmp_path, cuts, rng, sync_before_ack=True)
 
 
+@pytest.mark.extended
 def test_cuts_without_sync_before_ack_double_nothing(tmp_path, seed):
     rng = random.Random(seed)
     cuts = [Cut(Phase.TRAFFIC, "mapping.append.after"), Cut(Phase.RECOVERY, rng.choice(RECOVERY_POINTS))]
