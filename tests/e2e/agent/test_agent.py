@@ -110,6 +110,7 @@ def test_agent_delivers_accepted_rows_and_exits_0_after_draining_on_sigterm(
     assert (header.device, header.stream, header.function) == (DEVICE, "readings", "counting")
 
 
+@pytest.mark.extended
 def test_agent_without_a_function_file_sends_host_metrics(tmp_path: Path, broker: Any, responder: Acknowledger) -> None:
     with Agent(tmp_path, url(broker), file=None) as agent:
         agent.until_accepted(20)
@@ -273,6 +274,7 @@ def test_full_spool_with_reject_policy_blocks_functions_and_drops_nothing(tmp_pa
         assert agent.terminate() == 0
 
 
+@pytest.mark.extended
 def test_waiting_camera_holds_up_no_reading_and_every_row_is_delivered(tmp_path: Path, embedded_mqtt: Any) -> None:
     file = (
         "import os\nfrom edgewater import every\n"
@@ -294,6 +296,7 @@ def test_waiting_camera_holds_up_no_reading_and_every_row_is_delivered(tmp_path:
         assert agent.status()["rows_dropped"] == 0
 
 
+@pytest.mark.extended
 def test_agent_connects_over_tls_only_if_it_trusts_the_broker_certificate(tmp_path: Path) -> None:
     requires("mosquitto")
     requires("openssl")
@@ -362,6 +365,7 @@ def test_agent_with_an_invalid_setting_prints_one_line_and_exits_1(
     assert agent.tail().count("\n") == 1
 
 
+@pytest.mark.extended
 def test_second_agent_on_the_same_spool_exits_with_an_error(tmp_path: Path, embedded_mqtt: Any) -> None:
     with Agent(tmp_path, url(embedded_mqtt), "--drain-timeout-s", "0") as agent:
         agent.ready()

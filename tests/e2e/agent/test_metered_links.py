@@ -131,6 +131,7 @@ def test_last_report_excuses_the_silence_only_after_ctrl_c_or_under_up(site, sto
     until(has_last_report, what="the last report")
 
 
+@pytest.mark.extended
 def test_single_run_without_rows_still_reports_its_wake_period_and_its_error(site: Site) -> None:
     assert site.run_once("@every(1)\ndef tank():\n    raise OSError('no sensor')\n", "--send-interval-s", "3600") == 0
     until(lambda: any("no sensor" in report.problem for report in site.bridge.reports), what="the last report")
@@ -145,6 +146,7 @@ def test_single_run_exits_with_3_if_no_bridge_answers_and_the_next_one_sends_the
     assert site.bridge.rows == 2
 
 
+@pytest.mark.extended
 def test_single_run_ends_although_calls_time_out_or_crash(site: Site) -> None:
     functions = "@every(1, timeout=0.2)\ndef hangs():\n    time.sleep(600)\n"
     functions += "@every(1)\ndef crashes():\n    import os\n    os._exit(1)\n"
@@ -166,6 +168,7 @@ def test_single_run_refuses_deployments(site: Site) -> None:
         assert "--once cannot accept deployments" in agent.tail()
 
 
+@pytest.mark.extended
 def test_single_run_waits_for_the_clock_before_its_drain_timeout_begins(site: Site) -> None:
     shift = site.folder / "clock"
     shift.write_bytes((-time.time_ns() + 60 * 10**9).to_bytes(8, "little", signed=True))
@@ -177,6 +180,7 @@ def test_single_run_waits_for_the_clock_before_its_drain_timeout_begins(site: Si
     assert "the clock of this device is not set" in site.bridge.reports[0].problem
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(5 * DEADLINE_S)
 def test_only_the_sleeping_device_that_stays_away_raises_an_alarm(tmp_path: Path) -> None:
     """An agent that names no interval is silent after 40 s, and the flat battery shows after 44 s."""

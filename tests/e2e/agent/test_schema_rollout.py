@@ -9,6 +9,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import lake
 from lake.stores.paths import table_folder
 from tests.support.data.plain_readers import READERS, count_rows
@@ -146,6 +148,7 @@ def test_old_and_new_function_versions_share_a_table_and_other_types_go_to_sibli
         assert count_rows({key: row[key] for key in columns} for row in rows) == count_rows(found), name
 
 
+@pytest.mark.extended
 def test_arrays_of_both_widths_share_a_column_and_an_array_for_a_scalar_column_goes_to_a_sibling(
     tmp_path: Path,
 ) -> None:

@@ -96,6 +96,7 @@ def site(tmp_path: Path, embedded_mqtt: EmbeddedMqtt, mosquitto: Mosquitto) -> I
         yield Site(tmp_path / "spools", stack, {"embedded_mqtt": embedded_mqtt.port, "mosquitto": mosquitto.port})
 
 
+@pytest.mark.extended
 def test_row_that_outlasts_the_keepalive_arrives_on_one_connection(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(broker_failover, "KEEPALIVE_S", 5)
     for broker in BROKERS:

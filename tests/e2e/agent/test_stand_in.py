@@ -10,6 +10,7 @@ import pytest
 from edge_agent.spool.inspection import read_spool
 from edgewater.protocol import wire
 from edgewater.protocol.batch_to_rows import decode_rows
+from tests.support.cases import extended_except
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.faults.chaos_disk import full_disk, read_only_disk, small_disk
 from tests.support.processes import Product
@@ -151,6 +152,7 @@ def test_rows_arrive_once_from_a_card_that_is_full_then_read_only_then_works(dev
     device.assert_all_arrive_once(bridge)
 
 
+@pytest.mark.extended
 def test_backlog_is_sent_from_a_card_without_any_room(device, bridge) -> None:
     (device.spool / "spool.sqlite.reserve").unlink()  # On ext4, its blocks would go to root.
     with full_disk(device.card):
@@ -165,6 +167,7 @@ def test_backlog_is_sent_from_a_card_without_any_room(device, bridge) -> None:
     assert len(bridge.closed) == 2
 
 
+@pytest.mark.extended
 def test_single_run_on_a_full_card_succeeds_only_if_the_backlog_is_delivered(device, bridge) -> None:
     (device.spool / "spool.sqlite.reserve").unlink()
     (device.card.parent / "counting.py").write_text(COUNTING.replace("return {", "_ = {"))
@@ -180,7 +183,9 @@ def test_single_run_on_a_full_card_succeeds_only_if_the_backlog_is_delivered(dev
     assert read_numbers(bridge) == {"card": list(range(device.accepted["card"]))}
 
 
-@pytest.mark.parametrize("point", ["agent.adopt.before_commit", "agent.adopt.after_commit"])
+@pytest.mark.parametrize(
+    "point", extended_except(["agent.adopt.before_commit", "agent.adopt.after_commit"], "agent.adopt.after_commit")
+)
 def test_rows_from_memory_arrive_once_after_a_kill_during_the_copy(device, bridge, point: str) -> None:
     with read_only_disk(device.card):
         device.begin("memory")
@@ -193,6 +198,7 @@ def test_rows_from_memory_arrive_once_after_a_kill_during_the_copy(device, bridg
     device.assert_all_arrive_once(bridge)
 
 
+@pytest.mark.extended
 def test_agent_under_systemd_leaves_a_failing_card_and_returns_with_its_rows(device, bridge) -> None:
     systemd = {"WATCHDOG_USEC": "60000000"}
     launcher_starts = device.run_dir / "starts"

@@ -53,6 +53,7 @@ def serial_port():
     os.close(port)
 
 
+@pytest.mark.extended
 def test_silent_serial_port_is_reported_and_its_rows_resume_when_it_speaks(fleet, serial_port):
     sensor, path = serial_port
     agent = fleet.add_device("scale-1", fleet.write("scale.py", SCALE.format(port=path)), accepts=False)
@@ -121,6 +122,7 @@ def test_server_names_the_cause_of_a_kill_after_the_function_has_restarted(fleet
     fleet.wait(lambda: problem in run_bytes(command).stdout.decode(), "the cause on the server")
 
 
+@pytest.mark.extended
 def test_status_and_check_warn_of_a_port_that_two_functions_open(fleet, serial_port):
     _, path = serial_port
     source = f"import os\nfrom edgewater import every\nos.open({path!r}, os.O_NOCTTY)\n"

@@ -68,8 +68,8 @@ def read_finished_calls(data: Path, receiver: str) -> list[dict[str, Any]]:
     ("point", "function", "runs", "outcome", "attempts"),
     [
         ("alarms.call.after", "dose", 1, "unknown", 1),
-        ("alarms.call.before", "dose", 0, "unknown", 1),
-        ("alarms.call.after", "valve", 2, "done", 2),
+        pytest.param("alarms.call.before", "dose", 0, "unknown", 1, marks=pytest.mark.extended),
+        pytest.param("alarms.call.after", "valve", 2, "done", 2, marks=pytest.mark.extended),
         ("alarms.call.before", "valve", 1, "done", 2),
     ],
 )
@@ -91,6 +91,7 @@ def test_call_is_repeated_after_a_kill_only_if_it_is_safe(
     assert (calls, len(marks.read_text())) == ([{"outcome": outcome, "attempts": attempts}], runs)
 
 
+@pytest.mark.extended
 def test_start_is_repeated_after_a_reload_and_after_a_crash_that_the_service_missed(data: Path, tmp_path: Path) -> None:
     def list_restart_events() -> list[str]:
         messages = map(json.loads, log.read_text().splitlines())

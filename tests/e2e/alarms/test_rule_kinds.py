@@ -224,6 +224,7 @@ def plant(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Plant]:
         yield Plant(tmp_path, lake, exits)
 
 
+@pytest.mark.extended
 @pytest.mark.timeout(5 * DEADLINE_S)
 def test_each_kind_of_rule_fires_for_each_source_or_is_reported_as_unable_to(plant: Plant) -> None:
     plant.settings.write_text(SETTINGS + format_rules([kind for kind in KINDS if kind != "sql"]))

@@ -18,7 +18,6 @@ from stream_jobs.checkpoints.records import decode_checkpoint
 from stream_jobs.checkpoints.restore import try_decode_header
 from stream_jobs.ingest.bridge.rounds import FLEET_DEVICES
 from stream_jobs.kafka.client import LogClient
-from tests.support.cases import extended_except
 from tests.support.fakes.bridge_device import ScriptedDevice
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import Services
@@ -232,8 +231,8 @@ def test_bridge_with_too_many_shards_exits_1_and_names_the_setting(tmp_path: Pat
     assert "shards is '300'" in bridge.tail()
 
 
-@pytest.mark.parametrize("version", [pytest.param("3.1.1", marks=pytest.mark.extended), "5"])
-@pytest.mark.parametrize("services", extended_except(["embedded", "real"], "embedded"), indirect=True)
+@pytest.mark.extended
+@pytest.mark.parametrize("version", ["3.1.1", "5"])
 def test_fleet_gets_every_acknowledgement_that_the_bridge_sends(services: Services, version: str) -> None:
     with _bridge(services, "bridge", "--mqtt-version", version) as bridge, ExitStack() as stack:
         _ready(bridge)

@@ -149,6 +149,7 @@ def test_bridges_keep_their_shares_while_a_hosts_broker_is_silent(hosts: Hosts) 
         assert "check that `edgewater up` runs on host away" in first.stderr_path.read_text()
 
 
+@pytest.mark.extended
 def test_gateway_without_tls_for_its_callers_calls_a_device_that_moves_between_hosts(hosts: Hosts) -> None:
     async def call_at(host: str, gateway_port: int) -> int:
         async with fleet(1, parse_mqtt_url(hosts.local_urls[host]).port, ["valve"]), Caller(gateway_port) as caller:
@@ -163,6 +164,7 @@ def test_gateway_without_tls_for_its_callers_calls_a_device_that_moves_between_h
         assert asyncio.run(call_at(FIRST_HOST, port)) == 200
 
 
+@pytest.mark.extended
 def test_controller_is_ready_and_hears_a_device_of_another_host(hosts: Hosts) -> None:
     hosts.issue(FIRST_HOST, "controller")
     identity = hosts.authority.identity(hosts.folder / "signer", "service:controller")

@@ -16,6 +16,7 @@ from edgewater.protocol.names import new_epoch
 from edgewater.protocol.topics import LOG_BATCHES, LOG_TABLES
 from edgewater.protocol.wire import encode_close
 from stream_jobs.kafka.client import LogProducer
+from tests.support.cases import extended_except
 from tests.support.processes import Product
 from tests.support.services.servers import EmbeddedLog, embedded_services
 from tests.support.services.shards_chain import PARTITIONS, ROWS, ShardsChain
@@ -97,7 +98,9 @@ def _check(chain: ShardsChain, lost: Seqs) -> int:
     return len(wanted)
 
 
-@pytest.mark.parametrize("stopped", [True, False], ids=["processes-stopped", "processes-running"])
+@pytest.mark.parametrize(
+    "stopped", extended_except([True, False], True), ids=["processes-stopped", "processes-running"]
+)
 def test_rewound_log_that_regrew_is_detected_and_missing_batches_are_recorded_as_lost(
     stopped: bool, tmp_path: Path
 ) -> None:

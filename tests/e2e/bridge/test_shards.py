@@ -56,6 +56,7 @@ def test_add_partitions_with_killed_bridge_and_worker_writes_each_row_once(servi
     print(f"figure: {services.kind}: {moved} of {limits.SHARDS} shards moved ({share:.3f}), {rows} rows, {crashes}")
 
 
+@pytest.mark.extended
 def test_move_with_paused_bridge_then_balance_evens_the_load_and_processes_each_row_once(tmp_path: Path) -> None:
     (job := tmp_path / "counting.py").write_text(COUNTING_JOB)
     with embedded_services(tmp_path) as services, ShardsChain(services, tmp_path, devices=12) as chain:

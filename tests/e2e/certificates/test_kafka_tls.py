@@ -26,6 +26,7 @@ def refused(what: str, act: Callable[[], object]) -> None:
         print(what, act())
 
 
+@pytest.mark.extended
 def test_rows_land_over_mutual_tls_and_kafka_denies_operations_outside_each_role(tmp_path: Path) -> None:
     requires("kafka")
     requires("mosquitto")

@@ -48,6 +48,7 @@ def test_rows_reach_the_lake_once_through_a_tls_log(own: dict[str, str], log: Em
     join_step_group(tmp_path, log.bootstrap_servers, own)
 
 
+@pytest.mark.extended
 def test_running_services_leave_a_revoked_log_and_return_to_its_new_certificate(ca: Authority, tmp_path: Path) -> None:
     own = identities(ca, tmp_path / "identities")
     run_dir = tmp_path / "run"

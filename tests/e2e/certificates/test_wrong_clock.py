@@ -72,6 +72,7 @@ def plant(tmp_path: Path) -> Iterator[Plant]:
             plant.up.product.kill()
 
 
+@pytest.mark.extended
 def test_device_connects_after_the_clock_of_a_running_server_has_returned(plant: Plant) -> None:
     plant.up.start()
     plant.send_rows()

@@ -85,8 +85,10 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        pytest.param("raise KeyError('temp')", "KeyError: 'temp' (boiler.py:12)", id="raises"),
-        pytest.param("return None", "no row", id="silent"),
+        pytest.param(
+            "raise KeyError('temp')", "KeyError: 'temp' (boiler.py:12)", id="raises", marks=pytest.mark.extended
+        ),
+        pytest.param("return None", "no row", id="silent", marks=pytest.mark.extended),
         pytest.param("return 'hot'", "changed from number to text", id="text", marks=pytest.mark.extended),
         pytest.param("fcntl.flock(modem, fcntl.LOCK_EX); return 1", "the broker was unreachable", id="cuts-the-link"),
     ],

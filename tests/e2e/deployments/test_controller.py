@@ -74,6 +74,7 @@ def test_secret_reaches_the_function_but_not_the_broker_the_logs_or_the_lake(tmp
         assert stat.S_IMODE((fleet.data_dir / "controller").stat().st_mode) == 0o700
 
 
+@pytest.mark.extended
 def test_device_refuses_an_old_state_that_the_broker_sends_again_with_the_current_nonce(tmp_path):
     with fleet_under_up(tmp_path) as fleet:
         broker = fleet.observe_broker()

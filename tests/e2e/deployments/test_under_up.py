@@ -47,6 +47,7 @@ def get_port(fleet: Fleet, service: str) -> int:
     return int(json.loads((fleet.data_dir / "ports.json").read_text("utf-8"))[service])
 
 
+@pytest.mark.extended
 def test_unmodified_flask_application_is_served_on_the_device_and_through_the_gateway(fleet: Fleet) -> None:
     shutil.copy(ROOT / "examples" / "hello_flask.py", fleet.workspace)
     pack_installed_package(fleet.workspace / "wheels", "waitress")
@@ -136,6 +137,7 @@ def test_console_pauses_resumes_and_rolls_back_with_its_own_certificate(fleet: F
     ] == [True]
 
 
+@pytest.mark.extended
 def test_device_that_has_connected_but_sent_no_row_gets_a_site_with_spaces(fleet: Fleet) -> None:
     fleet.add_device("spare")
     fleet.wait(lambda: "spare" in fleet.run("devices"), "the device in the list")

@@ -5,6 +5,8 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import edgewater
 from tests.support.services.fleet import Fleet, fleet_under_up
 from tests.support.wait import DEADLINE_S, until
@@ -15,6 +17,7 @@ def print_status(fleet: Fleet) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False).stdout
 
 
+@pytest.mark.extended
 def test_status_and_devices_name_the_error_of_an_agent_that_exits(tmp_path: Path) -> None:
     with fleet_under_up(tmp_path) as fleet:
         function = fleet.write(

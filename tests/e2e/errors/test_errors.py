@@ -360,7 +360,6 @@ ON_A_TERMINAL = [
     ["agent", "run", "--device", "\x1b[31m"],
 ]
 QUIET = [
-    *ON_A_TERMINAL,
     ["--version"],
     ["help", "agent", "run"],
     ["lake", "--help"],
@@ -376,8 +375,10 @@ QUIET = [
 @pytest.mark.parametrize(
     ("where", "command"),
     [
-        *(("pipe", command) for command in QUIET),
-        *((where, command) for where in ("NO_COLOR", "dumb") for command in ON_A_TERMINAL),
+        *(("pipe", command) for command in ON_A_TERMINAL),
+        *(pytest.param("pipe", command, marks=pytest.mark.extended) for command in QUIET),
+        *(("NO_COLOR", command) for command in ON_A_TERMINAL),
+        *(pytest.param("dumb", command, marks=pytest.mark.extended) for command in ON_A_TERMINAL),
     ],
 )
 def test_commands_print_no_escape_codes_to_a_pipe_or_a_terminal_without_color(

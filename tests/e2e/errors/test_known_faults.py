@@ -87,7 +87,9 @@ def test_settings_ignore_the_variables_of_a_kubernetes_service_named_like_a_sect
 
 
 @pytest.mark.parametrize(
-    ("version", "wide"), [("3.1.1", "hall/#"), ("5", "hall/#"), ("5", "hall/7/+")], ids=["3", "5", "5-neither-holds"]
+    ("version", "wide"),
+    [("3.1.1", "hall/#"), pytest.param("5", "hall/#", marks=pytest.mark.extended), ("5", "hall/7/+")],
+    ids=["3", "5", "5-neither-holds"],
 )
 def test_function_receives_a_message_once_when_topic_filters_overlap(tmp_path: Path, version: str, wide: str) -> None:
     """A broker may send a message once for each subscription that matches it."""

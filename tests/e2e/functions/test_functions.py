@@ -96,7 +96,6 @@ def listening(product: Product, *names: str) -> None:
     until(ready, what=f"{names} to run: {product.tail()}")
 
 
-@pytest.mark.parametrize("broker", ["embedded_mqtt", "mosquitto"], indirect=True)
 def test_message_flows_through_a_chain_of_on_topic_and_on_stream_functions(
     tmp_path: Path, broker: Any, responder: Acknowledger, client: MqttClient
 ) -> None:

@@ -139,6 +139,7 @@ def test_replace_and_undo_are_completed_by_the_same_command_after_kills(up: Runn
     assert in_lake(up, expected.total()) == expected
 
 
+@pytest.mark.extended
 def test_history_through_a_mapping_or_a_query_joins_the_live_rows_once_despite_kills(tmp_path: Path) -> None:
     config = tmp_path / "edgewater.toml"
     config.write_text(
@@ -171,6 +172,7 @@ def test_history_through_a_mapping_or_a_query_joins_the_live_rows_once_despite_k
         up.product.kill()
 
 
+@pytest.mark.extended
 def test_console_asks_about_a_contradicting_upload_and_checks_a_grown_one(up: RunningStack) -> None:
     def post(action: str, identifier: str, **body: Any) -> Any:
         assert page.post(f"/api/do/{action}/{identifier}", **body).status_code == 200

@@ -85,6 +85,7 @@ def test_supervised_process_of_a_deleted_job_says_so_and_jobs_run_exits(
     assert "remove its file from `edgewater up`" in capsys.readouterr().out
 
 
+@pytest.mark.extended
 def test_added_step_catches_up_in_an_idle_log_and_its_ended_job_is_reported(chain: Chain, tmp_path: Path) -> None:
     file = tmp_path / "copies.py"
     first = BATCH_JOB.format("plant")

@@ -3,6 +3,8 @@
 import time
 from pathlib import Path
 
+import pytest
+
 import edgewater
 from edgewater.system.clock import ManualClock, read_utc
 from tests.support import processes
@@ -13,6 +15,7 @@ from tests.support.wait import until
 YEAR_US = 365 * 86_400_000_000
 
 
+@pytest.mark.extended
 def test_rows_expire_only_after_the_command_that_status_names(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     clock = ManualClock(time.time_ns() // 1000 - YEAR_US)

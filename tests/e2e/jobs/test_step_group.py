@@ -55,6 +55,7 @@ def test_members_divide_the_slots_without_fetching_or_committing(chain: Chain, m
     assert not fetches
 
 
+@pytest.mark.extended
 def test_members_take_all_slots_without_a_log_and_divide_them_when_it_returns(chain: Chain) -> None:
     chain.log.stop()
     with join(chain) as first, join(chain) as second:
@@ -75,6 +76,7 @@ def test_further_host_takes_no_slots_without_a_log(chain: Chain, tmp_path: Path,
         until(lambda: member.get_slots() == ALL_SLOTS, what="the slots from the group")
 
 
+@pytest.mark.extended
 def test_member_is_stalled_until_its_first_assignment(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
     monkeypatch.setattr("stream_jobs.hosting.step_group.check_topics", lambda _: released.wait(DEADLINE_S))

@@ -6,6 +6,8 @@ from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
+
 from edgewater.protocol.topics import LOG_BATCHES
 from lake.commits import open_commits
 from stream_jobs.kafka.client import LogClient, LogProducer, ensure_topics
@@ -32,6 +34,7 @@ def count(row, state):
 """
 
 
+@pytest.mark.extended
 def test_each_row_is_processed_by_one_process_and_a_killed_one_loses_its_share(tmp_path: Path) -> None:
     requires("kafka")
     file, run_dir = tmp_path / "shared.py", tmp_path / "run"

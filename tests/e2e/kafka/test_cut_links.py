@@ -25,6 +25,7 @@ def list_outage_events(plant: RedundantPlant) -> list[str]:
     return [message["event"] for message in plant.list_messages("problems") if "cannot use its lake" in message["text"]]
 
 
+@pytest.mark.extended
 def test_bridge_and_worker_that_are_cut_off_yield_until_they_are_healed(plant: RedundantPlant) -> None:
     network, machine = plant.network, plant.machines["a"]
     plant.start_alarms("b", "running")

@@ -57,6 +57,7 @@ def alive(pid: int) -> bool:
         return False
 
 
+@pytest.mark.extended
 def test_kafka_keeps_acknowledged_records_and_its_port_after_sigkill(kafka: Kafka) -> None:
     create_topic(kafka.bootstrap_servers, "kept")
     produce(kafka.bootstrap_servers, "kept", [b"1", b"2"])
@@ -85,6 +86,7 @@ def test_kafka_does_not_auto_create_an_unknown_topic(kafka_session: Kafka) -> No
     admin.close()
 
 
+@pytest.mark.extended
 def test_kafka_starts_with_a_cluster_id_that_begins_with_a_dash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 
+from tests.support.cases import extended_except
 from tests.support.data.landed_lake import landed_lake
 from tests.support.forked import ForkedProcess, run_bytes
 from tests.support.wait import DEADLINE_S, until
@@ -72,15 +73,19 @@ def _on_terminal(*words: str, columns: int = 80, **environment: str) -> tuple[st
 
 @pytest.mark.parametrize(
     "words",
-    [
-        ["lake", "query", "SELECT count(*) AS n FROM readings"],
-        ["lake", "tables"],
-        ["lake", "schema", "readings_1m"],
+    extended_except(
+        [
+            ["lake", "query", "SELECT count(*) AS n FROM readings"],
+            ["lake", "tables"],
+            ["lake", "schema", "readings_1m"],
+            ["lake", "status"],
+            ["lake", "log"],
+            ["dead-letters", "list"],
+            ["dead-letters", "show", "edgewater.batches/0/7"],
+        ],
         ["lake", "status"],
-        ["lake", "log"],
         ["dead-letters", "list"],
-        ["dead-letters", "show", "edgewater.batches/0/7"],
-    ],
+    ),
     ids=lambda words: " ".join(words[:2]),
 )
 def test_lake_command_with_no_color_prints_plain_tables_that_fit_the_terminal(directory: str, words: list[str]) -> None:
@@ -91,6 +96,7 @@ def test_lake_command_with_no_color_prints_plain_tables_that_fit_the_terminal(di
     assert all(len(line) <= 80 for line in tables), text
 
 
+@pytest.mark.extended
 def test_query_on_narrow_terminal_omits_columns_and_names_them(directory: str) -> None:
     text, status = _on_terminal("lake", "query", "FROM readings LIMIT 2", "--dir", directory, columns=50)
     assert status == 0
@@ -139,6 +145,7 @@ def test_binary_output_is_rejected_on_a_terminal_and_written_to_a_pipe(directory
     assert found.stdout == b"\xed\x47\x00\x1b[2J" * 1000
 
 
+@pytest.mark.extended
 def test_query_writes_utf_8_to_a_pipe_in_the_c_locale(directory: str) -> None:
     found = _run(
         "lake", "query", "SELECT 'grün' AS s", "--format", "json", "--dir", directory,
@@ -152,7 +159,7 @@ def test_query_writes_utf_8_to_a_pipe_in_the_c_locale(directory: str) -> None:
     assert found.stdout == '"s"\n"grün"\n'.encode()
 
 
-@pytest.mark.parametrize("form", ["csv", "table"])
+@pytest.mark.parametrize("form", extended_except(["csv", "table"], "csv"))
 def test_ctrl_c_during_query_exits_130_and_leaves_no_files(directory: str, tmp_path: Path, form: str) -> None:
     output = tmp_path / "out"
     output.mkdir()
@@ -185,7 +192,7 @@ def test_ctrl_c_while_query_writes_rows_exits_130(directory: str) -> None:
     assert (process.returncode, err) == (130, b"")
 
 
-@pytest.mark.parametrize("form", ["csv", "parquet"])
+@pytest.mark.parametrize("form", extended_except(["csv", "parquet"], "csv"))
 def test_query_exits_0_silently_when_its_pipe_is_closed(directory: str, form: str) -> None:
     command = _command("lake", "query", "FROM range(100000000)", "--format", form, "--dir", directory)
     with subprocess.Popen(command, env=_environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -219,7 +226,9 @@ def test_lake_command_with_invalid_input_exits_1_without_traceback(directory: st
     assert f"there is no lake in {tmp_path}".encode() in found.stderr
 
 
-@pytest.mark.parametrize("words", [["lake", "query"], ["lake", "status"], ["dead-letters", "list"]])
+@pytest.mark.parametrize(
+    "words", extended_except([["lake", "query"], ["lake", "status"], ["dead-letters", "list"]], ["lake", "query"])
+)
 def test_lake_command_help_lists_examples_and_exit_statuses(words: list[str]) -> None:
     found = _run(*words, "--help")
     assert found.returncode == 0

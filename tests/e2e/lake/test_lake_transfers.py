@@ -97,7 +97,11 @@ def test_concurrent_transfers_with_kills_keep_the_total_constant_in_every_snapsh
 
 
 @pytest.mark.parametrize(
-    ("how", "point"), [("stopped", "lake.apply.after_commit"), ("disconnected", "lake.apply.before_commit")]
+    ("how", "point"),
+    [
+        ("stopped", "lake.apply.after_commit"),
+        pytest.param("disconnected", "lake.apply.before_commit", marks=pytest.mark.extended),
+    ],
 )
 def test_stalled_lease_holder_is_replaced_and_fenced_without_duplicates(
     tmp_path: Path, how: str, point: str, record_property

@@ -1,5 +1,7 @@
 """Test that `status` names a damaged file of a running stack, and that the repair needs no restart."""
 
+import pytest
+
 import lake
 from tests.support.data.damaged_lake import append_readings, flip
 from tests.support.forked import run
@@ -16,6 +18,7 @@ def meter():
 """
 
 
+@pytest.mark.extended
 def test_status_names_a_damaged_file_until_it_is_repaired(tmp_path):
     directory = tmp_path / "data"
     with lake.open(directory / "lake", create=True) as handle:

@@ -9,6 +9,7 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
+from tests.support.cases import extended_except
 from tests.support.data.lake_rows import readings
 from tests.support.data.wheels import build_wheel, offline_pip_variables
 from tests.support.laptops import PLATFORMS, find_missing_names, laptop_command
@@ -73,7 +74,7 @@ def meter():
 """
 
 
-@pytest.fixture(params=PLATFORMS)
+@pytest.fixture(params=extended_except(PLATFORMS, "win32"))
 def laptop(request, tmp_path):
     """Return a function that runs a script, or `edgewater`, in an empty folder, and returns all that it prints."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}

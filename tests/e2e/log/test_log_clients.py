@@ -215,6 +215,7 @@ def read_violations(log: LogServer) -> dict[str, int]:
     return {kind.counter: status[kind.counter] for kind in ViolationKind if status[kind.counter]}
 
 
+@pytest.mark.extended
 def test_service_that_connects_to_a_stalled_log_causes_no_warning(tmp_path: Path) -> None:
     with LogServer(tmp_path) as stalled:
         with suspend(stalled.directory, "log"), pytest.raises(RetryError, match="connecting to the log"):

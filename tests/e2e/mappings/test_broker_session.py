@@ -11,6 +11,7 @@ from stream_jobs.ingest.mappings.dead_letter_encoder import DeadLetterEncoder
 from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.ingest.mappings.mqtt_source.broker_session import BrokerSession
 from stream_jobs.ingest.mappings.settings import MappingSettings
+from tests.support.cases import extended_except
 from tests.support.data.mapped_rows import make_decoder
 from tests.support.required import requires
 from tests.support.services.mosquitto import Mosquitto
@@ -63,7 +64,7 @@ def run_session(broker, settings, topic, alerts):
         connection.close()
 
 
-@pytest.mark.parametrize("version", ["3.1.1", "5"])
+@pytest.mark.parametrize("version", extended_except(["3.1.1", "5"], "5"))
 def test_widened_topic_delivers_each_message_once_and_a_lost_session_is_reported(broker, tmp_path, version):
     settings = MappingSettings(run_dir=str(tmp_path / "run"), mqtt_version=version)
     alerts = []

@@ -1,5 +1,7 @@
 """Test that `up` creates the tables of declared streams, also for a mapping that is saved while it runs."""
 
+import pytest
+
 from lake.commits import open_commits
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
@@ -17,6 +19,7 @@ def build_mapping(stream):
     return f'[[mappings]]\n{keys}\ncolumns = {{ reason = "string" }}\n'
 
 
+@pytest.mark.extended
 def test_up_creates_the_tables_that_mappings_and_jobs_declare(tmp_path):
     settings = tmp_path / "edgewater.toml"
     settings.write_text(build_mapping("visits"))

@@ -152,7 +152,12 @@ def test_mapping_appends_each_row_once_after_a_log_outage(
     assert letters == []
 
 
-@pytest.mark.parametrize("crash", ["mapping.append.before:3", "mapping.append.after:3", "mapping.puback.after"])
+@pytest.mark.parametrize(
+    "crash",
+    extended_except(
+        ["mapping.append.before:3", "mapping.append.after:3", "mapping.puback.after"], "mapping.append.before:3"
+    ),
+)
 def test_mapping_killed_at_crash_point_loses_no_message_of_a_persistent_session(
     mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path, crash: str
 ) -> None:

@@ -14,6 +14,7 @@ from stream_jobs.ingest.mappings.definition.config import load_mappings
 from stream_jobs.kafka.client import SourceOffset, TopicReader
 from stream_jobs.kafka.client.kafka_python import KafkaAdminClient, KafkaProducer, TopicPartition
 from tests.e2e.mappings.test_mapping import PARTITIONS, deduplicated, ready, status
+from tests.support.cases import extended_except
 from tests.support.data.certificates import Authority
 from tests.support.processes import Product, edgewater
 from tests.support.services.servers import EmbeddedLog, Services
@@ -78,6 +79,7 @@ def plant(servers: str, **tls: Any) -> Iterator[Plant]:
         yield found
 
 
+@pytest.mark.parametrize("services", extended_except(["embedded", "real"], "embedded"), indirect=True)
 def test_kafka_mapping_waits_for_its_topic_and_maps_each_record_once_across_restart(services: Services) -> None:
     servers = services.bootstrap_servers
     process = mapping(services.directory, servers)

@@ -84,6 +84,7 @@ class StrictBroker(socketserver.BaseRequestHandler):
                 (upstream if source is self.request else self.request).sendall(data)
 
 
+@pytest.mark.extended
 def test_mapping_stops_asking_a_broker_that_disconnects_it_and_goes_on_storing(
     mosquitto: Mosquitto, embedded_log: EmbeddedLog, tmp_path: Path
 ) -> None:

@@ -362,6 +362,7 @@ def check_edits_of_a_list(mappings, port, **options):
     assert mappings.read_rows() == Counter(("pump", "plant", *reading) for reading in readings)
 
 
+@pytest.mark.extended
 def test_edited_list_of_topics_stores_each_message_of_mosquitto_once(mappings, broker):
     check_edits_of_a_list(mappings, broker.port, mqtt=broker.url)
 

@@ -4,6 +4,7 @@ import time
 import uuid
 
 import pyarrow as pa
+import pytest
 
 from lake.commits import open_commits
 from lake.maintenance import hourly_rollup
@@ -25,6 +26,7 @@ def make_readings(start_us, count):
     return rows.set_column(rows.column_names.index("ts"), "ts", times)
 
 
+@pytest.mark.extended
 def test_queries_of_recent_minutes_and_hours_fetch_no_rows_of_an_old_file(moto, monkeypatch):
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)

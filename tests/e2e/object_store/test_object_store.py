@@ -205,7 +205,7 @@ def test_clock_probe_measures_the_offset_and_leaves_one_object(place: str) -> No
     assert storage.list("transactions/staging") == ["clock"]
 
 
-@pytest.mark.parametrize("size", [0, 3_000, 21_000_000])
+@pytest.mark.parametrize("size", extended_except([0, 3_000, 21_000_000], 3_000, 21_000_000))
 @on_both_stores
 def test_output_file_appears_only_when_closed(place: str, size: int) -> None:
     storage, content = _storage(place), random.Random(size).randbytes(size)
@@ -311,6 +311,7 @@ def test_open_names_a_missing_lake_bucket_or_endpoint(store: Moto, place: str, m
         lake.open(place, create=True)
 
 
+@pytest.mark.extended
 def test_kill_during_multipart_upload_leaves_no_object_and_a_usable_lake(
     proxy: FaultProxy, store: Moto, place: str, request: pytest.FixtureRequest
 ) -> None:

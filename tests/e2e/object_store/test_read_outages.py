@@ -67,7 +67,9 @@ def read_time_range(snapshot):
     return read_time_ranges(snapshot.files("readings"), snapshot._storage.filesystem())[0].rows == ROWS
 
 
-every_read = pytest.mark.parametrize("read", [query, query_with_cache, list_devices, read_time_range])
+every_read = pytest.mark.parametrize(
+    "read", extended_except([query, query_with_cache, list_devices, read_time_range], query)
+)
 
 
 @every_read

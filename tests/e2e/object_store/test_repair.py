@@ -8,6 +8,7 @@ from lake.repair.repair import repair_lake
 from lake.stores import retries
 from tests.e2e.object_store import test_read_outages
 from tests.e2e.object_store.test_read_outages import ROWS
+from tests.support.cases import extended_except
 from tests.support.data.damaged_lake import back_up
 from tests.support.data.lake_rows import readings
 from tests.support.faults.fault_proxy import Faults
@@ -21,7 +22,7 @@ def repair(here, backup=None):
     return repair_lake(here.location, backup, here._commits.clock, print, is_confirmed=True)
 
 
-@pytest.mark.parametrize("fault", ["errors", "refused"])
+@pytest.mark.parametrize("fault", extended_except(["errors", "refused"], "errors"))
 @pytest.mark.parametrize("only", [".parquet", "_delta_log/0"])
 def test_repair_does_not_take_an_outage_for_damage(here, proxy, monkeypatch, capsys, fault, only):
     monkeypatch.setattr(retries, "RETRY_S", 0.01)

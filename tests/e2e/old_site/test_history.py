@@ -52,6 +52,7 @@ def test_device_whose_readings_have_all_expired_can_be_named_and_erased(own_site
     ]
 
 
+@pytest.mark.extended
 def test_restored_backup_gives_the_same_answers(own_site, tmp_path):
     commands = [("imports", "list"), ("console", "users"), ("devices", "show", f"{GATEWAY}~meter-1")]
     before = [own_site.run(*command).stdout for command in commands]

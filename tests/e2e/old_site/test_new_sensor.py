@@ -3,6 +3,7 @@
 import json
 import shutil
 
+import pytest
 from paho.mqtt import publish
 
 from tests.support.old_site.answers import CHECKS
@@ -24,6 +25,7 @@ def add_tasmota_mapping(site):
         settings.write(f"\n{table}\n")
 
 
+@pytest.mark.extended
 def test_plug_is_noticed_mapped_and_stored_once_across_a_restore(own_site, tmp_path):
     site = own_site
     with site.up():

@@ -108,6 +108,7 @@ def test_costs_dashboard_is_right_for_an_expired_month(site, console):
     assert console.read_panels("elm", "Costs", *month)[1]["values"] == []
 
 
+@pytest.mark.extended
 def test_two_customers_see_their_own_cost_for_last_month(site, console, tmp_path):
     requires("chromium")
     with Browser(tmp_path) as browser:

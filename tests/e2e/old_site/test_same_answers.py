@@ -12,6 +12,7 @@ import pytest
 from python_calamine import CalamineWorkbook
 
 import lake
+from tests.support.cases import extended_except
 from tests.support.old_site.project import CUSTOMERS, EDITOR, PASSWORD, VIEWER
 from tests.support.old_site.truth import (
     BOILER,
@@ -186,7 +187,11 @@ def compute_figures(truth, period, devices=None):
 @pytest.mark.parametrize("way", ALL_WAYS)
 @pytest.mark.parametrize(
     ("table", "period_name"),
-    [("readings", "yesterday"), ("readings_1m", "last month"), ("readings_1h", "earlier change of the clocks")],
+    [
+        ("readings", "yesterday"),
+        pytest.param("readings_1m", "last month", marks=pytest.mark.extended),
+        pytest.param("readings_1h", "earlier change of the clocks", marks=pytest.mark.extended),
+    ],
 )
 def test_figures_of_a_period_are_true(ways, way, table, period_name):
     period = find_period(ways.site.truth, period_name)
@@ -210,7 +215,7 @@ def test_readings_across_their_retention_say_from_when_they_are_true(ways, way):
     assert [row for row in rows if row[0] >= str(first_day)] == sorted((day, days[day].sum) for day in days)
 
 
-@pytest.mark.parametrize("way", ALL_WAYS)
+@pytest.mark.parametrize("way", extended_except(ALL_WAYS, "python"))
 def test_stored_table_of_a_job_is_true_for_months_without_readings(ways, way):
     truth = ways.site.truth
     sql = (
@@ -223,7 +228,7 @@ def test_stored_table_of_a_job_is_true_for_months_without_readings(ways, way):
     assert not note
 
 
-@pytest.mark.parametrize("way", ALL_WAYS)
+@pytest.mark.parametrize("way", extended_except(ALL_WAYS, "postgres"))
 def test_latest_values_are_true(ways, way):
     truth = ways.site.truth
     rows, _ = ask(ways, way, "SELECT device, name, coalesce(text, value::VARCHAR) FROM latest WHERE device != 'cellar'")
@@ -248,7 +253,7 @@ PERIODS = [
 
 
 @pytest.mark.parametrize("suffix", ["csv", "xlsx"])
-@pytest.mark.parametrize("period_name", PERIODS)
+@pytest.mark.parametrize("period_name", extended_except(PERIODS, "end of the minutes"))
 def test_customers_download_counts_each_of_their_numbers_once(ways, period_name, suffix):
     period = find_period(ways.site.truth, period_name)
     answer = ways.get("oak", "download", period, format=suffix)
@@ -270,7 +275,7 @@ def merge_figures(rows):
     return sum(counts), sum(sums), min(lows), max(highs)
 
 
-@pytest.mark.parametrize("period_name", PERIODS)
+@pytest.mark.parametrize("period_name", extended_except(PERIODS, "yesterday", "end of the minutes"))
 def test_customers_dashboard_has_their_true_figures_or_says_what_is_unknown(ways, period_name):
     truth = ways.site.truth
     period = find_period(truth, period_name)
@@ -294,7 +299,7 @@ def test_customers_dashboard_has_their_true_figures_or_says_what_is_unknown(ways
         assert total["use"]["total"] == pytest.approx(truth.increase(meter, "energy", *period))
 
 
-@pytest.mark.parametrize("user", [VIEWER, "oak"])
+@pytest.mark.parametrize("user", extended_except([VIEWER, "oak"], "oak"))
 @pytest.mark.parametrize("period_name", ["yesterday", "last month", "end of the readings"])
 def test_panels_of_declared_counters_have_the_true_yields_despite_glitches(ways, period_name, user):
     truth = ways.site.truth

@@ -25,6 +25,7 @@ from edgewater_server.fleet.ca.authority import CertificateAuthority
 from edgewater_server.fleet.ca.local_certificates import CERTIFICATE_LIFE_S, CertificateFolders
 from lake.commits import open_commits
 from lake.project_zone import record_timezone
+from tests.support.cases import extended_except
 from tests.support.data.lake_rows import readings
 from tests.support.ports import free_port
 from tests.support.processes import edgewater, edgewater_console
@@ -80,7 +81,11 @@ def read_certificate(port: PostgresPort) -> bytes | None:
     "options",
     [
         pytest.param((), id="loopback"),
-        pytest.param(("--url", "https://example.com/", "--trusted-proxies", "127.0.0.1"), id="behind a proxy"),
+        pytest.param(
+            ("--url", "https://example.com/", "--trusted-proxies", "127.0.0.1"),
+            id="behind a proxy",
+            marks=pytest.mark.extended,
+        ),
     ],
 )
 def test_console_serves_its_users_over_tls_while_its_pages_stay_plain(tmp_path, options):
@@ -97,7 +102,7 @@ def test_console_serves_its_users_over_tls_while_its_pages_stay_plain(tmp_path, 
             assert console.stop() == ""
 
 
-@pytest.mark.parametrize("display", ["", "Asia/Tokyo"])
+@pytest.mark.parametrize("display", extended_except(["", "Asia/Tokyo"], "Asia/Tokyo"))
 def test_console_without_settings_uses_the_zone_of_the_lake(tmp_path, monkeypatch, display):
     monkeypatch.setenv("EDGEWATER_DISPLAY__TIMEZONE", display)
     with open_commits(tmp_path / "lake", create=True) as commits:

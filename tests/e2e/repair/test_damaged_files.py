@@ -203,7 +203,7 @@ def test_every_file_is_classified_and_every_kind_exists(fleet: Fleet) -> None:
     assert not (fleet.data_dir / "damaged").exists()
 
 
-@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip, delete))
+@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip))
 def test_start_names_each_damaged_file_until_it_is_replaced_or_repaired(fleet: Fleet, damage: Damage) -> None:
     for path in list_files(fleet, Outcome.REPLACED, Outcome.REPORTED):
         reset(fleet)
@@ -218,7 +218,7 @@ def test_start_names_each_damaged_file_until_it_is_replaced_or_repaired(fleet: F
         assert read_start_messages(fleet) == ""
 
 
-@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip, delete))
+@pytest.mark.parametrize("damage", extended_except(DAMAGES, flip))
 def test_repair_finds_and_restores_each_file_with_its_own_checks(
     fleet: Fleet, damage: Damage, capsys: pytest.CaptureFixture[str]
 ) -> None:

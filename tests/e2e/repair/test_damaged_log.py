@@ -132,9 +132,7 @@ def test_bad_record_is_reported_and_only_its_batch_is_given_up(data: Path, tmp_p
     run(edgewater("backup", tmp_path / "copies", "--dir", data), check=True)
 
 
-@pytest.mark.parametrize(
-    "damage", extended_except([flip_unwritten_batch, truncate, delete], flip_unwritten_batch, delete)
-)
+@pytest.mark.parametrize("damage", extended_except([flip_unwritten_batch, truncate, delete], flip_unwritten_batch))
 def test_backup_restores_the_exact_bytes(data: Path, original: Path, damage: Callable[[Path], None]) -> None:
     segment = find_segment(data)
     content = segment.read_bytes()

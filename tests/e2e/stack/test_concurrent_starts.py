@@ -2,11 +2,14 @@
 
 import json
 
+import pytest
+
 from edgewater_server.stack.stack import Stack
 from tests.support.ports import free_port
 from tests.support.services.running_stack import RunningStack
 
 
+@pytest.mark.extended
 def test_up_avoids_the_ports_of_a_stack_that_is_starting(tmp_path):
     saved = {service: free_port() for service in ("mqtt", "console", "gateway")}
     up = RunningStack(tmp_path / "second", "--mqtt-port", "0")

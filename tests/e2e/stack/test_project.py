@@ -185,6 +185,7 @@ def test_edited_project_moves_to_another_host_with_its_devices_rules_and_dashboa
     assert git(rack.folder, "status", "--porcelain") == " M .gitignore\n"
 
 
+@pytest.mark.extended
 def test_lost_site_runs_its_function_job_and_alarm_again_from_the_backup_alone(tmp_path):
     old = Project(tmp_path / "old", "hub")
     old.folder.mkdir()

@@ -48,6 +48,7 @@ def test_query_and_new_views_follow_the_project_and_check_names_views_that_diffe
     assert "of days stays Europe/Vienna, although the project's is Asia/Tokyo" in run_command("check", "days.sql")
 
 
+@pytest.mark.extended
 def test_up_records_the_zone_and_its_removal_and_a_backup_has_it(tmp_path):
     options = ("--config", str(tmp_path / SETTINGS), "--mqtt-port", "0", "--http-port", "0")
     stack = RunningStack(tmp_path / "edgewater-data", *options)

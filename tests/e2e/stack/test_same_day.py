@@ -230,7 +230,9 @@ def ask_options(site, day):
 
 
 @pytest.mark.parametrize(
-    ("zone", "days"), [("America/Chicago", DAYS), ("Asia/Kolkata", DAYS[:1])], ids=["Chicago", "Kolkata"]
+    ("zone", "days"),
+    [("America/Chicago", DAYS), pytest.param("Asia/Kolkata", DAYS[:1], marks=pytest.mark.extended)],
+    ids=["Chicago", "Kolkata"],
 )
 def test_every_interface_gives_the_local_day_of_zoneinfo(tmp_path, monkeypatch, zone, days):
     site = Site(tmp_path, zone)

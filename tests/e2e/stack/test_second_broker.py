@@ -3,6 +3,8 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 import lake
 from edgewater.status.status_file import read_status
 from tests.support.processes import edgewater
@@ -38,6 +40,7 @@ device = "{{1}}"
 """
 
 
+@pytest.mark.extended
 def test_mqtt_5_for_a_second_broker_leaves_the_own_broker_connected(mosquitto: Mosquitto, tmp_path: Path) -> None:
     settings = tmp_path / "edgewater.toml"
     settings.write_text(f'[bridge]\nmqtt = "{mosquitto.url}"\nmqtt_version = "5"\n')

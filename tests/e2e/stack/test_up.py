@@ -177,6 +177,7 @@ def test_failing_function_is_reported_by_up_status_and_doctor_until_it_recovers(
     assert up.output.count("boiler fails") == 1
 
 
+@pytest.mark.extended
 def test_up_reloads_saved_files_and_keeps_the_previous_version_on_syntax_error(
     up: RunningStack, tmp_path: Path
 ) -> None:

@@ -1,5 +1,7 @@
 """Users' code gets the installed libraries as they are, in whichever service it runs."""
 
+import pytest
+
 import lake
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
@@ -40,6 +42,7 @@ python = "sheet.py:store"
 """
 
 
+@pytest.mark.extended
 def test_receiver_and_step_use_pandas_in_a_running_stack(tmp_path, executed):
     files = {"oven.py": FUNCTION, "frames.py": JOB, "sheet.py": RECEIVER, "edgewater.toml": SETTINGS, "alarms.csv": ""}
     for name, text in files.items():
