@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t edgewater .
 #   docker build -f deploy/Dockerfile -t edgewater-agent --target agent .
 #
-# BASE can be any image with Python 3.11 to 3.15, its module venv, openssl and useradd.
+# BASE can be any image with Python 3.14 or 3.15, its module venv, openssl and useradd. The agent needs only Python 3.11.
 ARG BASE=docker.io/library/python:3.15-slim-bookworm
 
 FROM ${BASE} AS wheel
@@ -46,7 +46,8 @@ COPY requirements/server.txt /opt/edgewater/requirements.txt
 RUN python3 -m venv /opt/edgewater \
     && pip install --no-cache-dir --no-deps --require-hashes -r /opt/edgewater/requirements.txt
 COPY --from=wheel /dist /opt/edgewater/dist
-RUN pip install --no-cache-dir --no-deps --no-index /opt/edgewater/dist/*.whl
+# Without its extras, the wheel installs on a Python that is too old for the server. The second command fails there.
+RUN pip install --no-cache-dir --no-deps --no-index /opt/edgewater/dist/*.whl && edgewater up --help >/dev/null
 USER 10001:10001
 VOLUME /data
 # Commands find a project that is mounted here. Its data stays in the volume, so the mount can be read-only.

@@ -33,7 +33,7 @@ def import_own_package(package: str) -> None:
 
     Raises:
         NameTakenError: The other module has already been imported.
-        ServerPackageError: This is a device's installation, which lacks the package.
+        ServerPackageError: This is a device's installation, which lacks the package, or Python is too old for it.
     """
     require_package(package)
     loaded = sys.modules.get(package)

@@ -12,6 +12,10 @@ import os
 import sys
 from collections.abc import Sequence
 
+SERVER_PYTHON = (3, 14)
+"""The oldest Python for the server's packages. The extras `lake` and `ca` in pyproject.toml refuse older ones."""
+SERVER_PYTHON_TEXT = "Python {}.{} or newer".format(*SERVER_PYTHON)
+_DEVICE_EXTRAS = ("http", "import", "telemetry")
 _UV_RECEIPT = "uv-receipt.toml"
 _PIPX_METADATA = "pipx_metadata.json"
 _IN_CLONE = " in your clone of Edgewater"
@@ -19,6 +23,9 @@ _IN_CLONE = " in your clone of Edgewater"
 
 def advise_install(extra: str) -> str:
     """Return the instruction for installing the packages of `extra`, for the end of a message."""
+    if sys.version_info < SERVER_PYTHON and extra not in _DEVICE_EXTRAS:
+        return f"pip install '.[{extra}]'{_IN_CLONE}, with {SERVER_PYTHON_TEXT}"
+
     extras = [extra]
     if _environment_has(_UV_RECEIPT):
         if command := _extend_uv_tool(extras=extras):

@@ -1,7 +1,9 @@
 """Check that the README's commands need no compiler, on each supported Python and platform.
 
     python -m tools.check_wheels          the versions among the classifiers of pyproject.toml
-    python -m tools.check_wheels 3.15     another version, to see whether it can be added
+    python -m tools.check_wheels 3.16     another version, to see whether it can be added
+
+A Python that is too old for the server is checked only for a device's libraries.
 
 The result depends on the package index, so a weekly workflow and the release run this, and `.ci/run` does not.
 """
@@ -16,12 +18,14 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+from edgewater.install_advice import SERVER_PYTHON
 from tools.install import install_with_uv
 
 _ROOT = Path(__file__).resolve().parents[1]
 _PLATFORMS = ("x86_64-manylinux_2_28", "aarch64-manylinux_2_28", "aarch64-apple-darwin")
 _LOCKS = [_ROOT / "requirements" / f"{name}.txt" for name in ("uv", "demo", "test")]
-_INSTALLATIONS = {
+_DEVICE_INSTALLATIONS = {"pip install without extras": [f"--requirement={_ROOT / 'pyproject.toml'}"]}
+_SERVER_INSTALLATIONS = {
     "make demo test": ["--no-deps", "--require-hashes", *(f"--requirement={lock}" for lock in _LOCKS)],
     "pip install": [f"--requirement={_ROOT / 'pyproject.toml'}", "--extra=all"],
 }
@@ -33,6 +37,10 @@ def list_supported_pythons() -> list[str]:
     """Return the versions that the package's classifiers name, such as "3.11", from the oldest to the newest."""
     project = tomllib.loads((_ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     return re.findall(r"Python :: (3\.\d+)", "\n".join(project["classifiers"]))
+
+
+def can_run_server(python: str) -> bool:
+    return tuple(map(int, python.split("."))) >= SERVER_PYTHON
 
 
 def _try_install(label: str, *arguments: str) -> bool:
@@ -61,7 +69,8 @@ def main() -> int:
 
     for python, platform in itertools.product(options.pythons, _PLATFORMS):
         target = ["--dry-run", "--only-binary=:all:", f"--python-version={python}", f"--python-platform={platform}"]
-        for name, requirements in _INSTALLATIONS.items():
+        installations = _SERVER_INSTALLATIONS if can_run_server(python) else _DEVICE_INSTALLATIONS
+        for name, requirements in installations.items():
             results.append(_try_install(f"Python {python} on {platform}: {name}", *target, *requirements))
     return 0 if all(results) else 1
 

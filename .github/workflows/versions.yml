@@ -20,7 +20,7 @@ jobs:
           - versions: newest
             python: "3.x"
           - versions: lowest
-            python: "3.11"
+            python: "3.14"
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:

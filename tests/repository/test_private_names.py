@@ -169,7 +169,10 @@ def test_version_bound_admits_the_tested_version_and_no_later_minor_version(dist
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
     requirements = [Requirement(line) for group in groups for line in group]
-    (bound,) = {requirement.specifier for requirement in requirements if requirement.name == distribution}
+    applicable = [
+        requirement for requirement in requirements if not requirement.marker or requirement.marker.evaluate()
+    ]
+    (bound,) = {requirement.specifier for requirement in applicable if requirement.name == distribution}
     tested = Version(importlib.metadata.version(distribution))
     assert tested in bound
     assert Version(f"{tested.major}.{tested.minor + 1}") not in bound

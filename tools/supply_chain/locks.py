@@ -21,7 +21,7 @@ POMS = (
     "tests/support/services/*/pom.xml",
 )
 _BLOCK = re.compile(r"^([A-Za-z0-9].*?)(?=^\S|\Z)", re.MULTILINE | re.DOTALL)
-_OPTIONS = ("--all-extras", "--group", "dev", "--universal", "--python-version", "3.11", "--generate-hashes")
+_OPTIONS = ("--all-extras", "--group", "dev", "--universal", "--python-version", "3.14", "--generate-hashes")
 
 
 def _requirements(text: str) -> set[str]:

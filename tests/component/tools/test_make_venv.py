@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.repository.sources import ROOT
-from tools.check_wheels import list_supported_pythons
+from tools.check_wheels import can_run_server, list_supported_pythons
 
 PINNED = (ROOT / ".python-version").read_text().strip()
 NEWEST = list_supported_pythons()[-1]
@@ -40,7 +40,7 @@ def make_venv(folder, versions, *arguments):
     return subprocess.run(command, cwd=folder, env={"PATH": str(programs)}, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("version", list_supported_pythons())
+@pytest.mark.parametrize("version", list(filter(can_run_server, list_supported_pythons())))
 def test_supported_python_is_preferred_to_a_newer_default(tmp_path, version):
     assert f"created with {version}" in make_venv(tmp_path, [TOO_NEW, version]).stdout
 
@@ -49,7 +49,7 @@ def test_pinned_python_is_preferred_to_the_default(tmp_path):
     assert f"created with {PINNED}" in make_venv(tmp_path, [NEWEST, "3.11", PINNED]).stdout
 
 
-@pytest.mark.parametrize("version", ["3.9", TOO_NEW])
+@pytest.mark.parametrize("version", ["3.13", TOO_NEW])
 def test_without_a_supported_python_one_line_says_what_to_install(tmp_path, version):
     process = make_venv(tmp_path, [version])
 
@@ -65,9 +65,14 @@ def test_newer_python_is_used_when_named(tmp_path):
 
 @pytest.mark.parametrize(
     ("version", "modules", "is_kept"),
-    [(NEWEST, ["pip"], True), (TOO_NEW, ["pip"], False), (TOO_NEW, ["pip", "aiokafka"], True)],
+    [
+        (NEWEST, ["pip"], True),
+        ("3.13", ["pip", "aiokafka"], False),
+        (TOO_NEW, ["pip"], False),
+        (TOO_NEW, ["pip", "aiokafka"], True),
+    ],
 )
-def test_environment_is_replaced_only_if_it_would_need_a_compiler(tmp_path, version, modules, is_kept):
+def test_environment_is_replaced_only_if_it_is_too_old_or_would_need_a_compiler(tmp_path, version, modules, is_kept):
     python = tmp_path / ".venv/bin/python"
     write_python(python, version, modules)
 

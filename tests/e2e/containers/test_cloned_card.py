@@ -11,7 +11,7 @@ import pytest
 from tests.compatibility.releases.add_release import build_shifted_clock
 from tests.support.data.bundles import bundle_of
 from tests.support.required import requires
-from tests.support.services.container_images import IMAGE_PYTHON, server_image
+from tests.support.services.container_images import IMAGE_PYTHON, offline_pip_mounts, server_image
 from tests.support.services.systemd_machine import SystemdMachine
 from tests.support.wait import DEADLINE_S, until
 
@@ -43,7 +43,9 @@ def start_server_behind_router(podman, volume):
 
     configure_router(f"ip address add {PUBLIC_ADDRESS}/32 dev lo")
     forwarded = [f"--publish={PUBLIC_ADDRESS}:18443:8443", f"--publish={PUBLIC_ADDRESS}:18883:8883"]
-    server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=[*forwarded, volume])
+    server = podman.start(
+        server_image(), "up", "--host", "0.0.0.0", options=[*forwarded, volume, *offline_pip_mounts()]
+    )
     until(lambda: "Ctrl-C ends" in server.logs(), 3 * DEADLINE_S, "the server's start", poll_s=1)
 
     private_address = server.inspect()["NetworkSettings"]["IPAddress"]

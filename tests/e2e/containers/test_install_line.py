@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import offline_pip_mounts, server_image
 from tests.support.services.containers import Container, Podman
 from tests.support.services.systemd_machine import SystemdMachine
 from tests.support.wait import DEADLINE_S, until
@@ -39,7 +39,9 @@ find /etc /opt /usr/local /var/lib /root /tmp -path /var/lib/systemd -prune -o -
 
 
 def start_server(podman: Podman) -> Container:
-    server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=["--network", "host"])
+    # The device has another Python than the server, which therefore asks pip for its libraries.
+    options = ["--network", "host", *offline_pip_mounts()]
+    server = podman.start(server_image(), "up", "--host", "0.0.0.0", options=options)
     until(lambda: "Ctrl-C ends" in server.logs(), 3 * DEADLINE_S, "the server's start", poll_s=1)
     return server
 

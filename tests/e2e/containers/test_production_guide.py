@@ -1,12 +1,16 @@
 """Follow docs/operate.md from top to bottom on a new Debian with systemd, with a second one as the device.
 
 The machines have only a loopback network. Debian's packages are therefore installed already, pip reads downloaded
-wheels, and a mock stands in for the outside services. Run with `-s` to see each command's output.
+wheels, uv downloads conda-forge's Python from a file, and a mock stands in for the outside services. Run with `-s`
+to see each command's output.
 """
 
 import json
+import os
 import re
 import shutil
+import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -14,7 +18,7 @@ import pytest
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
 from tests.support.services.container_images import BUILD_TIMEOUT_S, context_files, offline_pip_mounts
-from tests.support.services.containers import Podman
+from tests.support.services.containers import Podman, server_python_folder
 from tests.support.services.systemd_machine import SystemdMachine
 from tests.support.wait import DEADLINE_S, until
 
@@ -86,6 +90,30 @@ class Reader:
         return result.returncode, output
 
 
+def offline_uv_mounts(folder: Path) -> list[str]:
+    """Return the options of Podman with which `uv python install` finds one build of Python without a network."""
+    folder.mkdir()
+    with tarfile.open(folder / "python.tar.gz", "w:gz", compresslevel=0) as archive:
+        archive.add(server_python_folder(), "python")
+
+    version = subprocess.check_output([server_python_folder() / "bin" / "python3", "--version"], text=True).split()[1]
+    major, minor, patch = map(int, version.split("."))
+    machine = os.uname().machine
+    download = {
+        "name": "cpython",
+        "arch": {"family": machine},
+        "os": "linux",
+        "libc": "gnu",
+        "major": major,
+        "minor": minor,
+        "patch": patch,
+        "url": "file:///etc/uv/python.tar.gz",
+    }
+    (folder / "downloads.json").write_text(json.dumps({f"cpython-{version}-linux-{machine}-gnu": download}))
+    (folder / "uv.toml").write_text('python-downloads-json-url = "/etc/uv/downloads.json"\n')
+    return [f"--volume={folder}:/etc/uv:ro"]
+
+
 @pytest.fixture
 def server(podman: Podman, tmp_path: Path) -> SystemdMachine:
     """A machine with what the guide asks for: an account with sudo, a clone and a backup disk. It runs the mock."""
@@ -97,6 +125,7 @@ def server(podman: Podman, tmp_path: Path) -> SystemdMachine:
         shutil.copy(file, copy)
 
     mounts = [f"--volume={clone}:/clone", "--tmpfs=/mnt/backup:mode=755", *offline_pip_mounts()]
+    mounts += offline_uv_mounts(tmp_path / "uv")
     machine = SystemdMachine(podman, [*mounts, "--hostname=hub", "--add-host=hub:127.0.0.1"], packages=PACKAGES)
     machine.exec("useradd", "--create-home", "reader")
     machine.write("/etc/sudoers.d/reader", "reader ALL=(ALL) NOPASSWD: ALL\n", "440")
@@ -132,6 +161,7 @@ def test_guide_leads_from_a_new_debian_to_an_upgraded_and_restored_server(
 ) -> None:
     with server, SystemdMachine(podman, ["--hostname=pump-7"]) as device:
         reader = Reader(server, device)
+        reader.follow("Install Python")
         reader.follow("Install the environment")
         reader.follow("Run it as a service")
 
@@ -158,6 +188,9 @@ def test_guide_leads_from_a_new_debian_to_an_upgraded_and_restored_server(
         server.exec("sed", "-i", f's/^version = .*/version = "{NEXT_VERSION}"/', "/clone/pyproject.toml")
         reader.follow("Upgrade the server")
         assert NEXT_VERSION in server.exec("edgewater", "--version")
+        wait_for_new_rows(server)
+
+        reader.follow("Move to a newer Python")
         wait_for_new_rows(server)
 
         reader.placeholders["edgewater-20260301T040000Z"] = nightly_backup

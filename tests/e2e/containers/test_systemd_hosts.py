@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.pages import blocks_of
 from tests.support.processes import ROOT
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import server_environment_mounts
 from tests.support.services.containers import Podman
 from tests.support.services.host_cluster import HostCluster, host_cluster
 from tests.support.services.systemd_machine import SystemdMachine
@@ -23,9 +23,8 @@ SCRIPT = next(block for block in blocks_of((ROOT / "docs" / "operate.md").read_t
 
 def install_environment(podman: Podman, cluster: HostCluster, name: str) -> SystemdMachine:
     """Boot a machine in the network of a host. Its Python environment is that of the server's image."""
-    image_root = podman.run("mount", podman.run("create", server_image()).strip()).strip()
     options = [
-        f"--volume={image_root}/opt/edgewater:/opt/edgewater:ro",
+        *server_environment_mounts(podman),
         f"--volume={ROOT / 'deploy'}:/deploy:ro",
         f"--volume={cluster.repository}:/plant.git:ro",
         f"--hostname={name}",

@@ -6,7 +6,7 @@ import pytest
 
 from lake.query.confined.landlock import explain_missing_landlock
 from tests.support.processes import ROOT
-from tests.support.services.container_images import server_image
+from tests.support.services.container_images import server_environment_mounts
 from tests.support.services.containers import Podman
 from tests.support.services.systemd_machine import SystemdMachine, counter_function, read_counted_rows
 from tests.support.wait import DEADLINE_S, until
@@ -32,8 +32,7 @@ INSTANCES = {
 @pytest.fixture
 def machine(podman: Podman) -> SystemdMachine:
     """A machine with the units, the user and a function. Its Python environment is that of the server's image."""
-    image_root = podman.run("mount", podman.run("create", server_image()).strip()).strip()
-    machine = SystemdMachine(podman, ["--volume", f"{image_root}/opt/edgewater:/opt/edgewater:ro"])
+    machine = SystemdMachine(podman, server_environment_mounts(podman))
     machine.exec("useradd", "--system", "--home-dir", "/srv/edgewater", "--create-home", "edgewater")
     machine.exec("ln", "--symbolic", "/opt/edgewater", "/srv/edgewater/.venv")
     for unit in (ROOT / "deploy" / "systemd").iterdir():

@@ -1,8 +1,9 @@
 """Build and cache the images of the container tests, without a registry.
 
-A Debian system from mmdebstrap stands in for the public Python image, and pip installs from wheels that were downloaded
-before the build. Each image's name has a digest of its inputs, so checkouts can share the cache. After a change to the
-source, only the last layers are built again.
+A Debian system from mmdebstrap stands in for the public Python image. For the server, it also gets conda-forge's
+Python, because Debian's is too old. pip installs from wheels that were downloaded before the build. Each image's name
+has a digest of its inputs, so checkouts can share the cache. After a change to the source, only the last layers are
+built again.
 """
 
 import fcntl
@@ -18,14 +19,21 @@ from pathlib import Path
 from packaging.markers import Marker
 
 from tests.support.processes import ROOT
-from tests.support.services.containers import Podman, containers_cache
+from tests.support.services.containers import SERVER_PYTHON, Podman, containers_cache, server_python_folder
 from tests.support.services.old_clients import fetch_once
 from tests.support.wait import DEADLINE_S
 
 DOCKERFILE = ROOT / "deploy" / "Dockerfile"
 BUILD_TIMEOUT_S = 15 * DEADLINE_S
 IMAGE_PYTHON = "3.11"
-"""Debian's version, which need not be the one that runs the tests."""
+"""Debian's version, on which devices and the agent's image run."""
+_SERVER_BASE_DOCKERFILE = """\
+FROM {base}
+COPY . /opt/python
+# This program would hide Debian's.
+RUN rm /opt/python/bin/openssl
+ENV PATH=/opt/python/bin:$PATH
+"""
 _BASE_PACKAGES = ("ca-certificates", "openssl", "python3", "python3-venv")
 _APT_SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -62,13 +70,20 @@ def systemd_image(*packages: str) -> str:
 @functools.cache
 def server_image() -> str:
     """Return the server's image, built from this checkout."""
-    return _build_target("server")
+    base = build_image("python", _SERVER_BASE_DOCKERFILE.format(base=base_image()), server_python_folder())
+    return _build_target("server", base)
 
 
 @functools.cache
 def agent_image() -> str:
     """Return the agent's image, built from this checkout."""
-    return _build_target("agent")
+    return _build_target("agent", base_image())
+
+
+def server_environment_mounts(podman: Podman) -> list[str]:
+    """Return the options that give a machine /opt/edgewater, the environment of the server's image, and its Python."""
+    root = podman.run("mount", podman.run("create", server_image()).strip()).strip()
+    return [f"--volume={root}{folder}:{folder}:ro" for folder in ("/opt/edgewater", "/opt/python")]
 
 
 def build_image(name: str, dockerfile: str, context: Path | None = None) -> str:
@@ -93,16 +108,15 @@ def context_files() -> list[Path]:
 
 def offline_pip_mounts() -> list[str]:
     """Return the options of Podman with which pip finds the pinned wheels without a network."""
-    lists = ("build", "agent", "server")
-    links = " ".join(f"/wheels/{_download_wheels(ROOT / 'requirements' / f'{stem}.txt').name}" for stem in lists)
+    pythons = {"build": IMAGE_PYTHON, "agent": IMAGE_PYTHON, "server": SERVER_PYTHON}
+    folders = [_download_wheels(ROOT / "requirements" / f"{stem}.txt", python) for stem, python in pythons.items()]
+    links = " ".join(f"/wheels/{folder.name}" for folder in folders)
     pip_conf = containers_cache() / "pip.conf"
     pip_conf.write_text(f"[global]\nno-index = true\nfind-links = {links}\n")
     return [f"--volume={containers_cache() / 'wheels'}:/wheels:ro", f"--volume={pip_conf}:/etc/pip.conf:ro"]
 
 
-def _build_target(target: str) -> str:
-    base = base_image()
-
+def _build_target(target: str, base: str) -> str:
     def build(podman: Podman, name: str) -> None:
         mounts = offline_pip_mounts()
         _build(podman, name, [*mounts, f"--build-arg=BASE={base}", f"--target={target}", f"--file={DOCKERFILE}", ROOT])
@@ -110,22 +124,22 @@ def _build_target(target: str) -> str:
     return _ensure_image(target, _digest([base, *_read_files(ROOT, [DOCKERFILE, *context_files()])]), build)
 
 
-def _download_wheels(requirements: Path) -> Path:
+def _download_wheels(requirements: Path, python: str) -> Path:
     def command(output_dir: Path) -> list[str | Path]:
         # pip would evaluate the markers for its own Python, which need not be the image's.
         selected = output_dir.with_name("requirements.txt")
-        selected.write_text("\n".join(_select_for_base(requirements.read_text())))
-        options = ["--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", IMAGE_PYTHON]
+        selected.write_text("\n".join(_select_for_python(requirements.read_text(), python)))
+        options = ["--quiet", "--no-deps", "--require-hashes", "--only-binary=:all:", "--python-version", python]
         return [sys.executable, "-m", "pip", "download", *options, "--dest", output_dir, "--requirement", selected]
 
-    name = f"{requirements.stem}-{_digest([requirements.read_bytes()])}"
+    name = f"{requirements.stem}-{python}-{_digest([requirements.read_bytes()])}"
     return fetch_once(containers_cache() / "wheels" / name, command)
 
 
-def _select_for_base(requirements: str) -> Iterable[str]:
-    """Yield the requirements that apply to the base image's Python, without their markers."""
+def _select_for_python(requirements: str, python: str) -> Iterable[str]:
+    """Yield the requirements that apply to this version of Python, without their markers."""
     lines = re.findall(r"^(\S+==\S+) +(?:; (.+?) +)?(--hash.+)$", requirements.replace("\\\n", ""), re.MULTILINE)
-    environment = {"python_version": IMAGE_PYTHON, "python_full_version": f"{IMAGE_PYTHON}.2"}
+    environment = {"python_version": python, "python_full_version": f"{python}.2"}
     for pin, marker, hashes in lines:
         if not marker or Marker(marker).evaluate(environment):
             yield f"{pin} {hashes}"

@@ -21,6 +21,8 @@ from typing import Self
 from edgewater_server.brokers.kafka.jars import cache_dir
 from tests.support.wait import DEADLINE_S, until
 
+SERVER_PYTHON = "3.14"
+"""The version in the server's containers, which docs/operate.md installs too."""
 _PACKAGES = "podman runc netavark aardvark-dns iptables catatonit mmdebstrap iproute2"
 _PROGRAMS = ("podman", "runc", "iptables", "catatonit", "mmdebstrap", "ip", "unshare", "nsenter")
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
@@ -58,10 +60,17 @@ def containers_cache() -> Path:
     return cache_dir().absolute() / "containers"
 
 
+def server_python_folder() -> Path:
+    """Return the folder into which `.ci/install all` puts conda-forge's build of SERVER_PYTHON."""
+    return cache_dir() / f"python{SERVER_PYTHON}"
+
+
 def missing_podman() -> str:
     """Return why containers cannot run here and what to do, or an empty string."""
     if absent := [name for name in _PROGRAMS if shutil.which(name, path=_PATH) is None]:
         return f"{', '.join(absent)} not found (apt-get install {_PACKAGES})"
+    if not server_python_folder().is_dir():
+        return f"Python {SERVER_PYTHON} for the server's containers is missing (.ci/install all)"
     if os.geteuid() != 0:
         return "the container tests need root"
     tried = subprocess.run([*_UNSHARE, "true"], capture_output=True, text=True, check=False)
