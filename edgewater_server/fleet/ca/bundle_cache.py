@@ -16,12 +16,9 @@ import functools
 import hashlib
 import json
 import logging
-import os
 import re
 import shutil
-import struct
 import subprocess
-import sysconfig
 import tempfile
 import threading
 import time
@@ -179,14 +176,10 @@ class BundleCache:
 
 
 def _build_with_spare_python(target: _Target, out: Path) -> None:
-    """Build for the Python of the next Debian too, unless only that would make the server use a package index."""
-    own_target = _Target(
-        _PLATFORMS.get((os.uname().machine, struct.calcsize("P") * 8), ""), sysconfig.get_python_version()
-    )
+    """Build for the Python of the next Debian too, if the package index has its libraries."""
     _run_bundle_command(target.platform, target.python, out)
 
-    next_python = _NEXT_PYTHONS.get(target.python)
-    if next_python and target != own_target:
+    if next_python := _NEXT_PYTHONS.get(target.python):
         try:
             _run_bundle_command(target.platform, f"{target.python},{next_python}", out)
         except (StopError, subprocess.TimeoutExpired) as error:

@@ -7,8 +7,8 @@ import re
 import sys
 from importlib import metadata
 
-PYTHON_END_OF_LIFE = {(3, 11): "2027-10", (3, 12): "2028-10", (3, 13): "2029-10", (3, 14): "2030-10"}
-"""The last month with security fixes (PEP 664, 693, 719, 745)."""
+PYTHON_END_OF_LIFE = {(3, 14): "2030-10", (3, 15): "2031-10"}
+"""The last month with security fixes (PEP 745 and 790)."""
 _REQUIREMENT = re.compile(r"([A-Za-z0-9_.-]+)(?:\[[^\]]*\])?\s*([^;]*)")
 
 
@@ -22,7 +22,7 @@ def _parse_version(version: str) -> tuple[int, ...]:
 
 
 def is_within_bounds(version: str, bounds: str) -> bool:
-    """Return True if `version` satisfies bounds such as `<3,>=2.1`. pyproject.toml uses only these two operators."""
+    """Return True if `version` satisfies bounds such as `<3,>=2.1`. Other operators are ignored."""
     installed = _parse_version(version)
     for bound in filter(None, (entry.strip() for entry in bounds.split(","))):
         if bound.startswith(">=") and installed < _parse_version(bound[2:]):

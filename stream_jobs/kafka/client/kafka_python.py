@@ -5,40 +5,36 @@ This is the only module that imports kafka-python. The rest of the package impor
 
 import contextlib
 import logging
-import warnings
 from collections.abc import Iterator
+
+from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
+from kafka import errors as kafka_errors
+from kafka.admin import (
+    ACL,
+    ACLOperation,
+    ACLPermissionType,
+    ACLResourcePatternType,
+    ConfigResource,
+    ConfigResourceType,
+    KafkaAdminClient,
+    MemberToRemove,
+    ResourcePattern,
+    ResourceType,
+)
+from kafka.coordinator.assignors.abstract import (
+    AbstractPartitionAssignor,
+    ConsumerProtocolAssignment,
+    ConsumerProtocolSubscription,
+)
+from kafka.net.compat import KafkaNetClient
+from kafka.net.manager import KafkaConnectionManager
+from kafka.net.selector import NetworkSelector
+from kafka.partitioner import murmur2
+from kafka.protocol.consumer import OffsetSpec, OffsetTimestamp
 
 from edgewater.errors import FencedError, RetryError, StopError
 
 from .topic_checks import format_group_not_authorized
-
-with warnings.catch_warnings():
-    # kafka-python 3.0 reads its schemas through a function that Python 3.11 and 3.12 call deprecated.
-    warnings.simplefilter("ignore", DeprecationWarning)
-    from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
-    from kafka import errors as kafka_errors
-    from kafka.admin import (
-        ACL,
-        ACLOperation,
-        ACLPermissionType,
-        ACLResourcePatternType,
-        ConfigResource,
-        ConfigResourceType,
-        KafkaAdminClient,
-        MemberToRemove,
-        ResourcePattern,
-        ResourceType,
-    )
-    from kafka.coordinator.assignors.abstract import (
-        AbstractPartitionAssignor,
-        ConsumerProtocolAssignment,
-        ConsumerProtocolSubscription,
-    )
-    from kafka.net.compat import KafkaNetClient
-    from kafka.net.manager import KafkaConnectionManager
-    from kafka.net.selector import NetworkSelector
-    from kafka.partitioner import murmur2
-    from kafka.protocol.consumer import OffsetSpec, OffsetTimestamp
 
 __all__ = [
     "ACL",

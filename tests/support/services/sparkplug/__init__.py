@@ -1,7 +1,4 @@
-"""Sparkplug B for tests: an encoder that shares nothing with the product, and the installation of aiospb.
-
-aiospb is not in dev.txt, because it declares Python 3.12 and the lock must resolve for 3.11, on which it also runs.
-"""
+"""Sparkplug B for tests: an encoder that shares nothing with the product, and the installation of aiospb."""
 
 import hashlib
 import struct
@@ -62,7 +59,7 @@ def aiospb_folder() -> Path:
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes", "--only-binary", ":all:"]
     return fetch_once(
         cache_dir() / f"aiospb-{digest}",
-        lambda output_dir: [*pip, "--ignore-requires-python", "--target", output_dir, "--requirement", _REQUIREMENTS],
+        lambda output_dir: [*pip, "--target", output_dir, "--requirement", _REQUIREMENTS],
     )
 
 
