@@ -1,12 +1,12 @@
 """Measure the bars and the totals of twelve meters, beside an earlier release; a state's chart and a map.
 
-    python benchmarks/counter_panels.py [--release f47f83a9] [--python PATH] [--folder KEPT] [--only NAME...]
+    python benchmarks/counter_panels.py [--release COMMIT] [--python PATH] [--folder KEPT] [--only NAME...]
     python benchmarks/counter_panels.py --quick
 
 Each meter has a reading a minute, and the zone is Europe/Berlin. Each range is asked of a new console, after a request
 that has loaded its libraries. The figures are the console's CPU time for the range, and its peak memory. This code is
 measured with and without `restarts`. Use `--python` for an installation without pandas, which pyarrow would load.
-The consoles' time limit is lifted, because f47f83a9 exceeds it on a busy machine.
+The consoles' time limit is lifted, because a busy machine can exceed it.
 
 `state` is the page Charts with a plug's power, of which there is a reading a minute. It is measured with `kind=state`,
 beside a dashboard's chart of the same in the earlier release.
@@ -47,7 +47,7 @@ from benchmarks.support.site_load import find_dashboard, request
 from benchmarks.support.site_project import Project
 from tests.support.ports import free_port
 from tests.support.processes import ROOT
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 from tests.support.wait import DEADLINE_S, until
 
 END_S = int(datetime(2025, 12, 20, 10, 17, tzinfo=UTC).timestamp())
@@ -308,7 +308,7 @@ def measure_map(project: Project, fixes: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", default="f47f83a9", help="the commit with which this code is compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs the consoles")
     parser.add_argument("--folder", type=Path, help="keep the lakes here, and use those that are there")
     cases = [*KINDS, "fast-state", "map"]

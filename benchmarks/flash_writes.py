@@ -24,12 +24,12 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))  # A release on PYTHONPATH comes first.
 
 from benchmarks.support.measure import print_table
 from edge_agent.functions.rows.readings_collector import encode_readings_batch
+from edge_agent.spool.recent_file import RecentFile
 from edge_agent.spool.spool import NewBatch, Spool, SpoolSettings
 from edge_agent.uplink.mqtt_connection import Connected, MessageReceived
 from edge_agent.uplink.reconnect import ReconnectPolicy
@@ -41,10 +41,7 @@ from edgewater.protocol.load_balancing import parse_endpoints
 from edgewater.protocol.wire import decode_header
 from edgewater.system.clock import ManualClock
 from tests.support.fakes.fake_connection import FakeConnection
-from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
-HAS_RECENT_FILE = "wait_s" in SubmittedBatch.__dataclass_fields__
-"""Up to 0.9, rows waited in their function's process for the whole interval."""
 FUNCTIONS = 5
 READINGS_PER_S = 10
 IMAGE_BYTES = 64 * 1024 * 1024
@@ -65,7 +62,7 @@ class Profile:
     send_interval_s: float = 0.0
 
 
-_INSTALLED_FLUSH_S = 1.0 if HAS_RECENT_FILE else 10.0
+_INSTALLED_FLUSH_S = 1.0
 PROFILES = (
     Profile("installed, online", _INSTALLED_FLUSH_S, 10.0),
     Profile("installed, offline", _INSTALLED_FLUSH_S, 10.0, answer_s=None),
@@ -137,7 +134,7 @@ class Device:
         self._acknowledged: dict[int, int] = {}
 
         interval_s = profile.send_interval_s or profile.flush_interval_s
-        handover_s = min(profile.flush_interval_s, 1.0) if HAS_RECENT_FILE else interval_s
+        handover_s = min(profile.flush_interval_s, 1.0)
         self._wait_s = interval_s - handover_s
         self._batch_rows = max(1, round(READINGS_PER_S / FUNCTIONS * handover_s))
         self._batch_interval_s = self._batch_rows * FUNCTIONS / READINGS_PER_S
@@ -153,7 +150,7 @@ class Device:
             ReconnectPolicy(parse_endpoints("mqtt://a"), "random", generator),
             connect=lambda url, _deliver: FakeConnection(url, self._carry), clock=self.clock, answer=self._on_answer,
             commit_interval_s=profile.commit_interval_s, send_interval_s=profile.send_interval_s,
-            **_choose_recent_file(run_folder),
+            recent=RecentFile(run_folder / "recent", "flash"),
         )  # fmt: skip
 
     def _carry(self, topic: str, payload: bytes) -> None:
@@ -201,24 +198,15 @@ class Device:
             values = array("d", (round(self._temperatures.gauss(20, 0.3), 2) for _ in range(rows)))
             encoded = encode_readings_batch(ts, ("temperature",), array("B", bytes(rows)), values)
             batch = NewBatch(encoded.stream, rows, encoded.body, f"function_{number}")
-            yield SubmittedBatch(rows, batch, self._wait_s) if HAS_RECENT_FILE else SubmittedBatch(rows, batch)
+            yield SubmittedBatch(rows, batch, self._wait_s)
 
     def close(self) -> None:
         """Stop, and assert that each accepted row is in the spool or acknowledged."""
-        if HAS_RECENT_FILE:
-            self.sender.intake.close()
+        self.sender.intake.close()
         counts = self.spool.counts
         assert counts.accepted_rows == self.accepted_rows
         assert counts.accepted_batches == counts.trimmed_batches + self.spool.batches
         self.spool.close()
-
-
-def _choose_recent_file(run_folder: Path) -> dict[str, Any]:
-    if not HAS_RECENT_FILE:
-        return {}
-    from edge_agent.spool.recent_file import RecentFile  # Earlier releases lack it.
-
-    return {"recent": RecentFile(run_folder / "recent", "flash")}
 
 
 def measure(profile: Profile, seconds: float) -> list[float]:
@@ -245,7 +233,7 @@ def measure(profile: Profile, seconds: float) -> list[float]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="two simulated minutes, to see that it works")
-    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
+    parser.add_argument("--release", help="the commit with which this code is compared; by default the latest release")
     parser.add_argument("--json", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
 
@@ -254,12 +242,16 @@ def main() -> int:
         print(json.dumps(figures))
         return 0
 
+    # The release runs this script too, and lacks the server's modules that this import needs.
+    from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
+
+    release = arguments.release or LATEST_RELEASE
     command = [sys.executable, __file__, "--json", *sys.argv[1:]]
-    output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(unpacked_release(arguments.release))})
+    output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(unpacked_release(release))})
     released_figures = json.loads(output.splitlines()[-1])
     rows = []
     for profile, current, released in zip(PROFILES, figures, released_figures, strict=True):
-        rows += [[profile.label, "this code", *current], ["", arguments.release, *released]]
+        rows += [[profile.label, "this code", *current], ["", release, *released]]
     print_table(["", "version", "MB a day written", "flushes a day", "MB a day sent", "days in the spool"], rows)
     print("every batch accepted is in the spool or durable")
     return 0

@@ -1,6 +1,6 @@
 """Measure `edgewater import` of the same readings as line protocol, annotated CSV, a recording, a query and a table.
 
-    python benchmarks/import_history.py --readings 200000 [--release f47f83a9]
+    python benchmarks/import_history.py --readings 200000 [--release COMMIT]
     python benchmarks/import_history.py --quick
 
 The results are the CPU seconds and the peak memory of the importing process. The peer is the library that parses line
@@ -23,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.support.measure import row
 from tests.support.processes import edgewater
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 from tests.support.services.running_stack import RunningStack
 from tests.support.wait import until
 
@@ -126,7 +126,7 @@ def measure_imports(stack: RunningStack, folder: Path, readings: int, release: s
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--readings", type=int, default=2_000_000)
-    parser.add_argument("--release", default="f47f83a9", help="the commit with which the recording is compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which the recording is compared")
     parser.add_argument("--quick", action="store_true", help="a thousand readings")
     arguments = parser.parse_args()
     readings = 1000 if arguments.quick else arguments.readings

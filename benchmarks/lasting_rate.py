@@ -1,7 +1,7 @@
 """Send a fleet's readings to real workers in real time, and see whether they hold the rate, and at what cost.
 
     python benchmarks/lasting_rate.py [--cases slow table fast] [--seconds 600] [--release COMMIT] [--victoria-metrics]
-    python benchmarks/lasting_rate.py --rate 25000 --release cf45a514 --victoria-metrics --together
+    python benchmarks/lasting_rate.py --rate 25000 --release COMMIT --victoria-metrics --together
     python benchmarks/lasting_rate.py --rate 100000 [--workers 4] [--maintenance-share 0.2] [--minutes-as-table]
     python benchmarks/lasting_rate.py --quick
 

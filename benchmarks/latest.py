@@ -1,6 +1,6 @@
 """Compare the CPU time of the view `latest` for a large fleet with that of an earlier release.
 
-    python benchmarks/latest.py [--release 1c86a67c] [--devices 20000] [--hours 24] [--runs 5] [--quick]
+    python benchmarks/latest.py [--release COMMIT] [--devices 20000] [--hours 24] [--runs 5] [--quick]
 
 Each device has five readings, and sends them every 15 minutes at a time of its own. Each hour is one data file with a
 summary. Both versions read the same lake, and take turns. The exit status is 1 if their results differ.
@@ -25,7 +25,7 @@ from lake.commits import open_commits
 from lake.maintenance.file_replacement import MaintenanceContext, MaintenancePolicy
 from lake.maintenance.report import MaintenanceReport
 from lake.maintenance.summary_writer import SummaryWriter
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
 ROOT = Path(__file__).resolve().parents[1]
 QUERIES = ("FROM latest", "FROM latest WHERE device = 'device-7'", "FROM latest WHERE name = 'reading-3'")
@@ -84,7 +84,7 @@ def measure(source: Path, folder: Path) -> dict[str, dict[str, Any]]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", default="1c86a67c", help="the commit with which this code is compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
     parser.add_argument("--devices", type=int, default=20_000)
     parser.add_argument("--hours", type=int, default=24)
     parser.add_argument("--runs", type=int, default=5)

@@ -1,6 +1,6 @@
 """Let the typical site live through a month, and measure its log and its next start against a new site's.
 
-    python benchmarks/lived_site.py [--release 1c86a67c] [--starts 3]
+    python benchmarks/lived_site.py [--release COMMIT] [--starts 3]
     python benchmarks/lived_site.py --quick
 
 A real `up` runs on a stepped clock, which needs Linux and a C compiler. A hundred sensors publish before each step. The

@@ -1,7 +1,7 @@
 """Measure what several bridges cost compared with one, and what a standby's takeover costs at two ages.
 
     python benchmarks/many_bridges.py [--bridges 4] [--partitions 4] [--messages 200000] [--runs 3]
-    python benchmarks/many_bridges.py --release ce631682
+    python benchmarks/many_bridges.py --release COMMIT
     python benchmarks/many_bridges.py --quick
 
 One client publishes batches with one reading each, through Mosquitto if it is installed. The first table has the CPU

@@ -1,7 +1,7 @@
 """Measure what a pass of the engine costs with many `key=` steps, many columns of `wide`, and many keys.
 
     python benchmarks/many_steps.py [--runs 15] [--only steps|wide|keys]
-    python benchmarks/many_steps.py --only hashes --release 51d716c7
+    python benchmarks/many_steps.py --only hashes --release COMMIT
     python benchmarks/many_steps.py --quick
 
 steps   30 steps read the same new readings of 100 devices, in one job and in 30. A step returns a result either
@@ -39,7 +39,7 @@ from edgewater.protocol.time_units import us_to_datetime
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from stream_jobs.engine.steps.step_engine import StepEngine
 from tests.support.data.keyed_steps import StepHarness, catch_up, expire
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
 ROOT = Path(__file__).resolve().parents[1]
 WARM_UP_PASSES = 2
@@ -236,7 +236,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=15)
     parser.add_argument("--only", choices=("steps", "wide", "keys", "hashes"))
-    parser.add_argument("--release", default="51d716c7", help="the commit with which the hashes are compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which the hashes are compared")
     parser.add_argument("--quick", action="store_true", help="a few seconds, to see that it works")
     arguments = parser.parse_args()
     steps, devices, names, key_counts, runs = 30, 100, 200, [1000, 100_000], arguments.runs

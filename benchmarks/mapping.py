@@ -3,7 +3,7 @@
     python benchmarks/mapping.py                       # Mosquitto where installed, else the embedded broker
     python benchmarks/mapping.py --broker embedded --messages 20000 --devices 100
     python benchmarks/mapping.py --gmqtt DIRECTORY     # where `pip install --target DIRECTORY gmqtt` put it
-    python benchmarks/mapping.py --decoding-only --release 1c86a67c
+    python benchmarks/mapping.py --decoding-only --release COMMIT
 
 The baseline copies each message into one Kafka record (support/bare_mapping.py), using paho and, with `--gmqtt`, gmqtt.
 The output shows medians of messages per second until all are durable and acknowledged, CPU microseconds per message for

@@ -1,7 +1,7 @@
 """Measure the mapping process on the same payloads over HTTP and over MQTT, beside Telegraf.
 
     python benchmarks/mapping_http.py [--runs 3] [--telegraf PATH]
-    python benchmarks/mapping_http.py --release 51d716c7 [--runs 3]
+    python benchmarks/mapping_http.py --release COMMIT [--runs 3]
     python benchmarks/mapping_http.py --quick
 
 The payloads are line protocol with 1 to 5,000 lines, and JSON with one reading. A line has one field of a known

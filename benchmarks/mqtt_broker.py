@@ -1,6 +1,6 @@
 """Measure the embedded broker's CPU time for a message and its memory for a device, with TLS and in plain text.
 
-    python benchmarks/mqtt_broker.py --mosquitto --release fa8fc09e
+    python benchmarks/mqtt_broker.py --mosquitto --release COMMIT
     python benchmarks/mqtt_broker.py messages --sizes 200 --windows 1
     python benchmarks/mqtt_broker.py devices --devices 10000
 

@@ -1,6 +1,6 @@
 """Measure the CPU time and peak memory of one small site at two ages, and print their ratios.
 
-    python benchmarks/old_site.py [--days 40 400] [--release f47f83a9]
+    python benchmarks/old_site.py [--days 40 400] [--release COMMIT]
     python benchmarks/old_site.py --folder KEPT --only queries dashboards
     python benchmarks/old_site.py --quick
 

@@ -1,6 +1,6 @@
 """Measure the series macros beside those of an earlier release, and a query of one day as the lake gets older.
 
-    python benchmarks/series_macros.py [--release 51d716c7] [--years 8] [--runs 5] [--quick]
+    python benchmarks/series_macros.py [--release COMMIT] [--years 8] [--runs 5] [--quick]
     python benchmarks/series_macros.py --only first
 
 Each query runs in a new process, on a lake with ten series that have a reading every five minutes. Its CPU time does

@@ -1,6 +1,6 @@
 """Compare the CPU time of maintenance in one worker of a release, in one of this code, and in each of four.
 
-    python benchmarks/shared_maintenance.py [--release 51d716c7] [--rate 50000] [--minutes 30] [--runs 2]
+    python benchmarks/shared_maintenance.py [--release COMMIT] [--rate 50000] [--minutes 30] [--runs 2]
     python benchmarks/shared_maintenance.py --minutes-as-view
     python benchmarks/shared_maintenance.py --quick
 
@@ -74,7 +74,6 @@ class Setup:
 
     name: str
     processes: Sequence[Maintainer]
-    has_slots: bool = True
 
 
 @dataclass(slots=True)
@@ -96,7 +95,7 @@ class MaintainedLake:
         self._clock = ManualClock(time.time_ns() // 1000)
         self._writer = open_commits(directory, clock=self._clock)
         for number, process in enumerate(setup.processes):
-            slots = list(range(number, SLOTS, len(setup.processes))) if setup.has_slots else None
+            slots = list(range(number, SLOTS, len(setup.processes)))
             process.call("open", str(directory), self._clock.time_us(), slots)
         self.settle(1)
         self._call_all("take_totals")
@@ -211,7 +210,7 @@ def warm_up(setups: Sequence[Setup], folder: Path) -> None:
     workload.write_history(folder)
     for setup in setups:
         for process in setup.processes:
-            run_once([Setup(setup.name, [process], setup.has_slots)], workload, folder)
+            run_once([Setup(setup.name, [process])], workload, folder)
 
 
 @functools.cache
@@ -338,7 +337,7 @@ def main() -> None:
             return [cleanup.enter_context(closing(Maintainer(released_environment(source)))) for _ in range(count)]
 
         setups = [
-            Setup(arguments.release, start(1, unpacked_release(arguments.release)), has_slots=False),
+            Setup(arguments.release, start(1, unpacked_release(arguments.release))),
             Setup(ONE_WORKER, start(1, ROOT)),
             Setup("four workers", start(WORKERS, ROOT)),
         ]

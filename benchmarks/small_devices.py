@@ -1,6 +1,6 @@
 """Compare `edgewater up` with Telegraf on Mosquitto, on bursts of MQTT messages from 1,000 devices.
 
-    python benchmarks/small_devices.py [--cases json-1 tasmota] [--runs 3] [--telegraf PATH] [--release 3861553f]
+    python benchmarks/small_devices.py [--cases json-1 tasmota] [--runs 3] [--telegraf PATH] [--release COMMIT]
     python benchmarks/small_devices.py --cases thermostat --mqtt5 --tls --without-syncs
     python benchmarks/small_devices.py --cases agents-10 --devices 100000 --messages 200000
     python benchmarks/small_devices.py --quick

@@ -1,6 +1,6 @@
 """Compare the time of small queries over the network with that of an earlier release.
 
-    python benchmarks/small_queries.py [--release 7dff7b80] [--runs 200] [--quick]
+    python benchmarks/small_queries.py [--release COMMIT] [--runs 200] [--quick]
 
 Both consoles run at once and get each query in turn, so that the machine's load affects them alike. "Repeated" is the
 same text every time, and "new" has another constant each time. The exit status is 1 if their results differ.
@@ -29,11 +29,10 @@ from edgewater.system.processes.allocators import get_allocator_variables
 from edgewater.system.processes.own_command import edgewater_command
 from edgewater_server.console.users import set_password
 from tests.support.services.postgres_port import PostgresPort
-from tests.support.services.released_wheels import unpacked_release
+from tests.support.services.released_wheels import LATEST_RELEASE, unpacked_release
 
 ROOT = Path(__file__).resolve().parents[1]
-AGGREGATE = "SELECT device, count(*), round(max(value), 6) FROM readings WHERE value < {} GROUP BY ALL ORDER BY ALL"
-"""It rounds, because the SQL page of a release before 0.10 has only ten digits."""
+AGGREGATE = "SELECT device, count(*), max(value) FROM readings WHERE value < {} GROUP BY ALL ORDER BY ALL"
 QUERIES = {"`SELECT 1`": "SELECT 1", "an aggregate, repeated": AGGREGATE.format(1), "an aggregate, new": AGGREGATE}
 
 Client = Callable[[str], object]
@@ -48,7 +47,6 @@ def start_console(source: Path, resources: ExitStack) -> dict[str, Client]:
     set_password(directory, port.user, port.password, "look")
 
     command = edgewater_command("console", "--dir", directory, "--port", "0", "--postgres-port", str(port.port))
-    command += ("--postgres-dialect", "postgresql")  # The release has another default.
     environment = {**os.environ, **get_allocator_variables(), "PYTHONPATH": str(source)}
     console = resources.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment))
     resources.callback(console.terminate)
@@ -86,7 +84,7 @@ def compare(label: str, clients: Sequence[Client], template: str, runs: int) -> 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", default="7dff7b80", help="the commit with which this code is compared")
+    parser.add_argument("--release", default=LATEST_RELEASE, help="the commit with which this code is compared")
     parser.add_argument("--runs", type=int, default=200)
     parser.add_argument("--quick", action="store_true", help="a few queries, to see that it works")
     arguments = parser.parse_args()

@@ -1,7 +1,7 @@
 """Compare the rows per CPU second of `key=` steps with those of Bytewax, for four kinds of state.
 
     python benchmarks/stateful_steps.py [--peers PYTHON] [--runs 5] [--scale 1]
-    python benchmarks/stateful_steps.py --release cf45a514
+    python benchmarks/stateful_steps.py --release COMMIT
     python benchmarks/stateful_steps.py --quick
 
 Both run the same function on the same rows. Edgewater reads them from a lake, and commits its results and checkpoints
@@ -33,7 +33,6 @@ from edgewater import Job
 from edgewater.system.processes.gc_tuning import tune_garbage_collector
 from lake.commits import open_commits
 from tests.support.data.keyed_steps import catch_up, start_steps
-from tests.support.services.released_wheels import unpacked_release
 
 FIRST_US = 1_790_000_000_000_000
 DEVICES = 1000
@@ -185,6 +184,9 @@ def measure_source(source: Path, scale: float) -> list[float]:
 
 
 def compare_with_release(release: str, runs: int, scale: float) -> None:
+    # The release runs this script too, and lacks the server's modules that this import needs.
+    from tests.support.services.released_wheels import unpacked_release
+
     sources = [Path(__file__).resolve().parents[1], unpacked_release(release)]
     rates: dict[Path, list[list[float]]] = {source: [] for source in sources}
     for run in range(runs):

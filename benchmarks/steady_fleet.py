@@ -1,6 +1,6 @@
 """Compare `edgewater up` with Telegraf on Mosquitto, while 1,000 devices each send five readings a second.
 
-    python benchmarks/steady_fleet.py [--fleets sensors agents] [--release 3861553f] [--telegraf PATH] [--runs 1]
+    python benchmarks/steady_fleet.py [--fleets sensors agents] [--release COMMIT] [--telegraf PATH] [--runs 1]
     python benchmarks/steady_fleet.py --fleets agents --idle --backlog
     python benchmarks/steady_fleet.py --quick
 

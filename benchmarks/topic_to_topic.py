@@ -16,8 +16,7 @@ and needs no repartitioning. Both deliver at least once. CPU time includes the s
 on 900 keys and on each number of `--keys`, and the difference gives the cost of a further message. A second table
 divides that among Edgewater's processes, without their shutdown.
 
-`--peers` names a Python interpreter with Quix Streams (see `jobs.py`). `--release` also measures the exports of an
-earlier commit, with `--release-rows`. Add `--release-job` for its job, which 0.9.0 runs at under 200 messages a second.
+`--peers` names a Python interpreter with Quix Streams (see `jobs.py`). `--release` also measures an earlier commit.
 The figures are medians of `--runs`. The exit status is 1 if an order is missing, doubled or changed.
 """
 
@@ -246,8 +245,7 @@ def fill_topic(servers: str, numbers: list[int], customers: int) -> None:
 def run_edgewater(release: Path | None, log: EmbeddedLog, folder: Path, orders: int) -> CpuTimes:
     config = folder / "edgewater.toml"
     export = EXPORT.format(table="unique_orders", kind="kafka", server=log.bootstrap_servers)
-    device = 'device = "{1}"\n' if release else ""  # 0.9.0 requires it, and these keys give the same names.
-    config.write_text(MAPPING + device + export)
+    config.write_text(MAPPING + export)
     (folder / "unique.py").write_text(JOB)
     lake.open(folder / "lake", create=True).close()
 
@@ -299,12 +297,12 @@ def measure_once(arguments: argparse.Namespace) -> Iterator[tuple[Figure, float]
             yield Figure(what, THIS_CODE), measure_further_row(partial(measure, THIS_CODE, None), arguments.rows)
             if release:
                 export = partial(measure, arguments.release, release)
-                yield Figure(what, arguments.release), measure_further_row(export, arguments.release_rows)
+                yield Figure(what, arguments.release), measure_further_row(export, arguments.rows)
     if "job" not in arguments.only:
         return
 
     programs: dict[str, Program] = {THIS_CODE: partial(run_edgewater, None)}
-    if release and arguments.release_job:
+    if release:
         programs[arguments.release] = partial(run_edgewater, release)
     if arguments.peers:
         programs[PEER] = partial(run_quix, arguments.peers)
@@ -346,18 +344,14 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=1)
     parser.add_argument("--peers", type=Path, help="a Python that has Quix Streams")
     parser.add_argument("--release", metavar="COMMIT", help="also run this earlier commit")
-    parser.add_argument("--release-rows", type=int, default=10_000)
-    parser.add_argument("--release-job", action="store_true")
     parser.add_argument("--quick", action="store_true", help="only see that it works; the figures are noise")
     arguments = parser.parse_args()
     if arguments.quick:
-        arguments.rows, arguments.release_rows, arguments.keys = 500, 500, [2 * FEW_KEYS]
+        arguments.rows, arguments.keys = 500, [2 * FEW_KEYS]
     if min(arguments.keys) <= FEW_KEYS:
         parser.error(f"--keys must be more than {FEW_KEYS}")
-    if min(arguments.rows, arguments.release_rows) < 2:
-        parser.error("--rows and --release-rows must be at least 2")
-    if arguments.release_job and not arguments.release:
-        parser.error("--release-job needs --release")
+    if arguments.rows < 2:
+        parser.error("--rows must be at least 2")
 
     runs_s: dict[Figure, list[float]] = defaultdict(list)
     for _ in range(arguments.runs):

@@ -1,10 +1,10 @@
 """Measure the memory, CPU time and disk writes of a typical small site, beside Mosquitto with InfluxDB.
 
-    python benchmarks/typical_site.py [--release a9dbad88] [--without-syncs] [--seconds 900] [--python PATH]
+    python benchmarks/typical_site.py [--release COMMIT] [--without-syncs] [--seconds 900] [--python PATH]
     python benchmarks/typical_site.py --seconds 3600 --memory-limit-mb 900
     python benchmarks/typical_site.py --history-days 365 --seconds 1800 --memory-limit-mb 900 [--history-folder PATH]
-    python benchmarks/typical_site.py --init [--release a9dbad88] [--seconds 60]
-    python benchmarks/typical_site.py --idle [--release cf45a514] [--seconds 60]
+    python benchmarks/typical_site.py --init [--release COMMIT] [--seconds 60]
+    python benchmarks/typical_site.py --idle [--release COMMIT] [--seconds 60]
     python benchmarks/typical_site.py --quick
 
 A hundred sensors send ten JSON messages a second in all, with QoS 1 and at random times. The project has three jobs,
@@ -20,7 +20,7 @@ raises an alarm.
 
 With `--history-days`, the site runs alone with that much history, whose charts are opened again and again while the
 alarms are probed (see `support/aged_site_run.py`). Building a year takes minutes, so `--history-folder` keeps it. As
-in any new lake, `readings_1m` is a view. With `--minutes-as-table` or `--release`, it is stored.
+in any new lake, `readings_1m` is a view. With `--minutes-as-table`, it is stored.
 
 The exit status is 1 if a table or an alarm is wrong, a service has restarted, or a process was killed for memory.
 """

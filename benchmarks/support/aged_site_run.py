@@ -58,7 +58,7 @@ def run_aged_site(arguments: argparse.Namespace, source: Path) -> None:
     with contextlib.ExitStack() as cleanup:
         temporary = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="edgewater-bench-")))
         prepared = Project((arguments.history_folder or temporary / "history").absolute(), arguments.python, source)
-        minutes = "table" if arguments.minutes_as_table or arguments.release else "view"
+        minutes = "table" if arguments.minutes_as_table else "view"
         _prepare_history(prepared, arguments.history_days, minutes)
 
         group = cleanup.enter_context(limit_memory(arguments.memory_limit_mb * 1_000_000))

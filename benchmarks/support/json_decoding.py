@@ -10,16 +10,19 @@ import sys
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
-from stream_jobs.ingest.mappings.definition.config import parse_mappings
+MAPPINGS_PACKAGE = "stream_jobs.ingest.mappings" if find_spec("stream_jobs.ingest") else "stream_jobs.mappings"
+"""Release 0.10 has the second name."""
+MessageDecoder = import_module(f"{MAPPINGS_PACKAGE}.decoding.decode").MessageDecoder
+parse_mappings = import_module(f"{MAPPINGS_PACKAGE}.definition.config").parse_mappings
 
 START_S = 1_790_000_000
 PLANT_KEYS = 'topic = "plant/+/state"\ndevice = "{1}"\ntime = "at"'
 TASMOTA_KEYS = 'preset = "tasmota"\ntimezone = "UTC"\nignore = ["TempUnit"]'
-"""Older releases drop that field, and a comparison needs the same rows."""
 
 
 def build_one_number(number: int) -> dict[str, Any]:

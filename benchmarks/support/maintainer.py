@@ -45,14 +45,13 @@ class Maintainer:
 
 
 class _Session:
-    """The maintenance of one lake. `slots` is None in a release that does not divide it."""
+    """The maintenance of one lake."""
 
-    def __init__(self, timers: MaintenanceTimers, directory: str, now_us: int, slots: list[int] | None) -> None:
+    def __init__(self, timers: MaintenanceTimers, directory: str, now_us: int, slots: list[int]) -> None:
         self._timers = timers
         self._clock = ManualClock(now_us)
         self._commits = open_commits(Path(directory), clock=self._clock)
-        options: dict[str, Any] = {} if slots is None else {"get_slots": lambda: frozenset(slots)}
-        self._maintenance = Maintenance(self._commits, verifies=True, **options)
+        self._maintenance = Maintenance(self._commits, verifies=True, get_slots=lambda: frozenset(slots))
         self._round_started_s = 0.0
         self._rounds_cpu_s = 0.0
 

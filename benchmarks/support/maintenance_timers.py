@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from lake.maintenance import scheduler
+from lake.maintenance.background_check import BackgroundCheck
 from lake.maintenance.file_replacement import MaintenanceContext
 from lake.maintenance.hourly_rollup import HourlyRollup
 from lake.maintenance.scheduler import Maintenance
@@ -52,8 +52,7 @@ class MaintenanceTimers:
 
         self._time_method(Maintenance, "step", OTHER)
         self._time_method(TableCache, "refresh", FILE_LISTS)
-        # The class is in another module in the release.
-        self._time_method(vars(scheduler)["BackgroundCheck"], "step", DAMAGE_CHECK)
+        self._time_method(BackgroundCheck, "step", DAMAGE_CHECK)
         self._time_method(MaintenanceContext, "write_replacement", MERGES)
         self._time_method(MaintenanceContext, "commit_replacement", MERGES)
         self._time_method(SummaryWriter, "step", SUMMARIES)

@@ -20,7 +20,6 @@ from edgewater_server.status.reader import read_status_files
 from lake.commits import Commits, open_commits
 from lake.refresh.stored_tables import INTERVAL_S
 from stream_jobs.engine.table_status import describe_tables
-from tests.support.processes import ROOT
 from tests.support.services.mqtt_wire import Message, WireClient
 from tests.support.wait import DEADLINE_S, until
 
@@ -121,8 +120,7 @@ def measure_backfill(site: PlantSite) -> Measurements:
     yield "first maintenance", cost
 
     run_command(site.project, "devices", "set", "*", "energy.kind=counter", "state.kind=state")
-    if site.project.source == ROOT:  # Release f47f83a9 does not know this key.
-        run_command(site.project, "devices", "set", "*", "energy.restarts=never")
+    run_command(site.project, "devices", "set", "*", "energy.restarts=never")
     with site.project.up() as pid, contextlib.ExitStack() as cleanup:
         plant = _Plant(site, cleanup)
         plant.wait_for_stored_tables()

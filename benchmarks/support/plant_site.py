@@ -41,7 +41,7 @@ job.sql("means", """
     SELECT device, name, time_bucket(INTERVAL '15 min', ts) AS start, avg(value) AS mean, count(*) AS n
     FROM readings GROUP BY ALL""")
 
-# These jobs resemble docs/recipes/shifts.md. They lack `restarts`, so that earlier releases can be measured too.
+# These jobs resemble docs/recipes/shifts.md.
 job.sql("meter_totals", """
     SELECT device, name, ts, value FROM readings WHERE name = 'energy' AND isfinite(value) AND unset_clock IS NULL
     QUALIFY row_number() OVER (

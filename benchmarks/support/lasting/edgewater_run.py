@@ -102,13 +102,12 @@ class EdgewaterRun:
         self._devices = itertools.cycle(fleet.device_names)
 
     def _create_lake(self) -> None:
-        """Create the lake, unless the workers can. A release's default is to store the minutes."""
+        """Create the lake, unless the workers can."""
         location, load = self._folder / "lake", self._load
         if load.history:
-            has_minutes = load.has_minutes or self.outcome.program != THIS_CODE
-            if not has_minutes:
+            if not load.has_minutes:
                 open_worker_lake(location).close()
-            self._fleet.write_history(location, load.history, has_minutes=has_minutes)
+            self._fleet.write_history(location, load.history, has_minutes=load.has_minutes)
         elif load.has_minutes:
             open_commits(location, create=True).close()
 
