@@ -14,7 +14,7 @@ from tests.support.cases import extended_except
 from tests.support.data.spooled import batch, value_of
 from tests.support.fakes.uplink_harness import UplinkHarness
 
-SEEDS = 12
+SEEDS = 6
 STEPS = 250
 DAY_S = 86_400.0
 

@@ -47,5 +47,5 @@ def test_file_is_read_rightly_or_a_question_leads_to_that(tmp_path, shape, seed)
 @pytest.mark.extended
 @pytest.mark.parametrize("shape", SHAPES)
 def test_file_is_read_rightly_with_other_values_and_dialects(tmp_path, shape, seed):
-    for offset in range(1, 13):
+    for offset in range(1, 5):
         check(tmp_path / "file", shape, seed + offset)

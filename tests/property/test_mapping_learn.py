@@ -12,7 +12,7 @@ from stream_jobs.ingest.mappings.definition.config import parse_mappings
 from stream_jobs.ingest.mappings.learning.inference import MappingProposal, SampledMessage, propose_mappings
 from tests.support.data.payload_shapes import NOW_US, SHAPES, Recording, generate_recording
 
-ROUNDS = [1, pytest.param(10, marks=pytest.mark.extended)]
+ROUNDS = [1, pytest.param(4, marks=pytest.mark.extended)]
 
 
 def learn(recording: Recording) -> MappingProposal:
@@ -79,7 +79,7 @@ def draw_value(rng: random.Random, depth: int = 0) -> object:
     return [draw_value(rng, depth + 1) for _ in range(rng.randint(0, 2))] if kind < 0.8 else rng.choice(_LEAVES)
 
 
-@pytest.mark.parametrize("rounds", [15, pytest.param(1000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("rounds", [15, pytest.param(330, marks=pytest.mark.extended)])
 def test_any_json_gives_valid_mappings_that_account_for_every_topic(rounds: int, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(rounds):

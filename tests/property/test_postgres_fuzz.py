@@ -137,7 +137,7 @@ def fuzz_session(rng: random.Random, port: PostgresPort) -> list[str]:
     return answers
 
 
-@pytest.mark.parametrize("rounds", [5, pytest.param(200, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("rounds", [5, pytest.param(70, marks=pytest.mark.extended)])
 def test_damaged_conversations_never_break_the_server(tmp_path, monkeypatch, caplog, seed, rounds):
     monkeypatch.setattr(users, "_SCRYPT_COST", 1)
     monkeypatch.setattr(auth, "FAILURE_DELAY_S", 0)

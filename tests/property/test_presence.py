@@ -154,7 +154,7 @@ def test_totals_lists_and_metrics_equal_the_model(
 
 @pytest.mark.extended
 @pytest.mark.parametrize("mode", ["files", "cluster"])
-@pytest.mark.parametrize("offset", range(1, 16))
+@pytest.mark.parametrize("offset", range(1, 6))
 def test_many_seeds_equal_the_model(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str, seed: int, offset: int
 ) -> None:

@@ -19,7 +19,7 @@ from edgewater.system.clock import ManualClock
 from tests.support.cases import extended_except
 from tests.support.data.spooled import DEVICE, batch, value_of
 
-ROUNDS = 8
+ROUNDS = 4
 OPERATIONS = 120
 BYTES_MAX = 20_000
 

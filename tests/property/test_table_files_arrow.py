@@ -22,6 +22,7 @@ from edgewater.file_formats.reading.arrow_cells import ArrowCells, split_with_ar
 from edgewater.file_formats.reading.blocks import blocks
 from edgewater.file_formats.reading.compression import FileType
 from tests.component.model_checks.test_table_files_columns import FORMS, ODD_CELLS, ODD_LINES, START, told
+from tests.support.cases import extended_except
 
 TIMES = (*FORMS, "%Y-%m-%d %H:%M", "%Y-%m-%d;%H:%M", "seconds", "nanoseconds")
 CELLS = (*ODD_CELLS, "9007199254740993", "inf", "0x10", "1_0", "+1", "-999.0", "0.250", "\udcff", "\u22121", "é")
@@ -74,7 +75,7 @@ def read_everything(path, options):
     return profile.columns, [[*column.shapes] for column in profile.columns], profile.dates, repr(told(path, options))
 
 
-@pytest.mark.parametrize("round_", [*range(12), *(pytest.param(n, marks=pytest.mark.extended) for n in range(12, 100))])
+@pytest.mark.parametrize("round_", extended_except(range(40), *range(12)))
 def test_plans_batches_rejected_lines_and_positions_are_the_same_without_pyarrow(tmp_path, monkeypatch, seed, round_):
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"

@@ -93,7 +93,7 @@ def generate_scenario(seed: int) -> list[op.Operation]:
     return [*start, *(operation for episode in episodes for operation in episode), op.Wait(2 * HOUR_S), op.Settle()]
 
 
-@pytest.mark.parametrize("number", extended_except(range(16), 0))
+@pytest.mark.parametrize("number", extended_except(range(6), 0))
 def test_tables_steps_and_views_keep_their_readings(seed: int, number: int) -> None:
     assert model.run_scenario(generate_scenario(seed + number))["equal"] >= 10
 

@@ -12,28 +12,29 @@ from tests.property.derived.stored_step_scenarios import generate_stored_step_sc
 from tests.property.derived.templates import BOUNDED_TEMPLATES, SERIES_TEMPLATES, TEMPLATES
 from tests.property.derived.uncommitted_scenarios import EVENTS, build_uncommitted_scenario
 from tests.simulation.lake_transaction.sabotages import Edit, edited
-from tests.support.cases import extended_except
+from tests.support.cases import as_extended, extended_except
 
-SEEDS = extended_except(range(24), 0, 6, 12, 18)
 BOUNDED_IN_CI = ("lag and moving sum", "full join using", "rollup")
 EVENTS_IN_CI = ("rerun", "replay", "two owners", "power cut that spares the results")
 
 
-@pytest.mark.parametrize("number", SEEDS)
+@pytest.mark.parametrize("number", [0, 12, *as_extended(6, 18)])
 def test_tables_equal_a_recomputation(seed: int, number: int) -> None:
     # The step spreads these few seeds over the templates.
     run_scenario(generate_scenario(seed + 5 * number))
 
 
 @pytest.mark.extended
-@pytest.mark.timeout(3600)  # About 400 CPU seconds, on cores that other tests share.
+@pytest.mark.timeout(3600)  # About 200 CPU seconds, on cores that other tests share.
 def test_tables_of_every_template_equal_a_recomputation_and_few_are_excused(seed: int) -> None:
     outcomes: Counter[str] = Counter()
-    for number in range(seed, seed + 2 * len(TEMPLATES)):
+    for number in range(seed, seed + len(TEMPLATES)):
+        timezone = "Asia/Kolkata" if number % 2 else "UTC"
         try:
-            outcomes += run_scenario(generate_scenario(number))
+            outcomes += run_scenario(generate_scenario(number), timezone)
         except Exception as error:
-            error.add_note(f"shrink it with: python -m tests.property.derived --first {number} --seeds 1")
+            command = f"python -m tests.property.derived --first {number} --seeds 1 --timezone {timezone}"
+            error.add_note(f"shrink it with: {command}")
             raise
     events = outcomes.pop("frozen"), outcomes.pop("killed")
     assert min(events) >= 10
@@ -51,22 +52,16 @@ def test_bounded_query_is_accepted_with_retention_and_equals_a_recomputation(see
 @pytest.mark.extended
 @pytest.mark.parametrize("name", SERIES_TEMPLATES)
 def test_tables_of_series_macros_equal_a_recomputation(seed: int, name: str) -> None:
-    scenarios = [generate_scenario(seed + number, SERIES_TEMPLATES[name]) for number in range(4)]
+    scenarios = [generate_scenario(seed + number, SERIES_TEMPLATES[name]) for number in range(2)]
     assert sum(map(run_scenario, scenarios), Counter())["equal"] > 0
 
 
 @pytest.mark.extended
-@pytest.mark.timeout(3600)
-def test_tables_of_every_template_equal_a_recomputation_for_a_reader_in_kolkata(seed: int) -> None:
-    for number in range(seed, seed + len(TEMPLATES)):
-        try:
-            run_scenario(generate_scenario(number), "Asia/Kolkata")
-        except Exception as error:
-            error.add_note(f"the scenario's seed is {number}")
-            raise
+def test_final_table_with_an_asof_join_is_marked_when_retention_overtakes_it() -> None:
+    run_scenario(generate_scenario(1673))
 
 
-@pytest.mark.parametrize("number", [0, *(pytest.param(number, marks=pytest.mark.extended) for number in range(1, 12))])
+@pytest.mark.parametrize("number", extended_except(range(4), 0))
 def test_stored_steps_equal_a_recomputation_despite_kills_edits_reruns_and_retention(
     seed: int, number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

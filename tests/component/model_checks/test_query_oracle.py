@@ -20,6 +20,12 @@ from tests.support.oracle.rows import RowGenerator
 from tests.support.oracle.states import STATES
 from tests.support.services.moto_server import Moto
 
+OBJECT_STORE_STATES = (
+    ("nan_and_infinity", "dictionary_fallback", "single_file"),
+    ("summarized_files", "deletes", "minutes_as_a_view"),
+)
+"""The seed chooses one state of each group."""
+
 
 @pytest.fixture(autouse=True)
 def _treat_lakes_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,30 +100,22 @@ def test_oracle_notices_if_latest_orders_rows_from_the_future_by_their_timestamp
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("variant", range(3))
 @pytest.mark.parametrize("state", STATES)
-def test_random_queries_match_plain_duckdb_with_more_seeds(tmp_path: Path, seed: int, state: str, variant: int) -> None:
-    wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} {variant}", is_quick=False)
-    assert not wrong, "\n".join(wrong)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("state", STATES)
-def test_random_queries_in_kolkata_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
-    wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} Kolkata", is_quick=False, timezone="Asia/Kolkata")
+def test_all_kinds_of_random_queries_match_plain_duckdb(tmp_path: Path, seed: int, state: str) -> None:
+    # Half of the states are read in each zone, and the next seed swaps them.
+    timezone = "Asia/Kolkata" if (seed + [*STATES].index(state)) % 2 else "UTC"
+    wrong = _find_wrong_answers(str(tmp_path), state, f"{seed} 0", is_quick=False, timezone=timezone)
     assert not wrong, "\n".join(wrong)
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(1200)  # Each query reads its files from a server in Python.
-@pytest.mark.parametrize(
-    "state",
-    ["single_file", "dictionary_fallback", "nan_and_infinity", "deletes", "minutes_as_a_view", "summarized_files"],
-)
+@pytest.mark.parametrize("states", OBJECT_STORE_STATES, ids=["values", "layout"])
 def test_random_queries_on_an_object_store_match_plain_duckdb(
-    moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, state: str
+    moto: Moto, monkeypatch: pytest.MonkeyPatch, seed: int, states: tuple[str, ...]
 ) -> None:
     """On an object store, pyarrow reads the files for DuckDB and skips row groups by its own rules."""
+    state = states[seed % len(states)]
     for name, value in moto.environment().items():
         monkeypatch.setenv(name, value)
     bucket = f"oracle-{state.replace('_', '-')}"

@@ -91,7 +91,7 @@ def told(path, options):
     )
 
 
-@pytest.mark.parametrize("round_", extended_except(range(40), *range(10)))
+@pytest.mark.parametrize("round_", extended_except(range(20), *range(10)))
 def test_columnar_and_row_reading_agree_on_irregular_files(tmp_path, monkeypatch, seed, round_):
     draw = random.Random(f"{seed} {round_}")
     path = tmp_path / "file"

@@ -1,5 +1,10 @@
-"""Run each benchmark briefly and check that its own correctness checks pass."""
+"""Run benchmarks briefly and check that their own correctness checks pass.
 
+CI runs one, and `make test-all` adds those of `make bench`. The seed chooses one of the others, so `make explore`
+reaches them all. `EDGEWATER_SEED=N pytest tests/e2e/benchmarks -k other` runs the entry N of OTHER_RUNS.
+"""
+
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -71,6 +76,15 @@ RUNS = [*((script, ["--quick", *options], expected) for script, options, expecte
 CI_SCRIPT = "mapping.py"
 
 
+def list_scripts_of_make_bench() -> list[str]:
+    (names,) = re.findall(r"^BENCHMARKS := (.+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    return [f"{name}.py" for name in names.split()]
+
+
+REGULAR_SCRIPTS = {CI_SCRIPT, *list_scripts_of_make_bench()}
+OTHER_RUNS = [row for row in RUNS if row[0] not in REGULAR_SCRIPTS]
+
+
 def test_every_benchmark_is_listed() -> None:
     scripts = {path.name for path in (ROOT / "benchmarks").glob("*.py")}
     # This script only judges the times that tests record, which a busy machine would exceed.
@@ -79,11 +93,24 @@ def test_every_benchmark_is_listed() -> None:
 
 @pytest.mark.parametrize(
     ("script", "options", "expected"),
-    [pytest.param(*row, id=row[0], marks=() if row[0] == CI_SCRIPT else pytest.mark.extended) for row in RUNS],
+    [
+        pytest.param(*row, id=row[0], marks=() if row[0] == CI_SCRIPT else pytest.mark.extended)
+        for row in RUNS
+        if row[0] in REGULAR_SCRIPTS
+    ],
 )
 def test_quick_benchmark_exits_0_and_reports_correct_results(
     script: str, options: list[str], expected: str, tmp_path: Path
 ) -> None:
+    check_benchmark(script, options, expected, tmp_path)
+
+
+@pytest.mark.extended
+def test_one_other_benchmark_exits_0_and_reports_correct_results(seed: int, tmp_path: Path) -> None:
+    check_benchmark(*OTHER_RUNS[seed % len(OTHER_RUNS)], tmp_path)
+
+
+def check_benchmark(script: str, options: list[str], expected: str, tmp_path: Path) -> None:
     if script in ("gateway.py", "deployments.py"):
         requires("mosquitto")
     if script == "lasting_rate.py":

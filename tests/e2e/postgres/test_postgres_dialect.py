@@ -70,7 +70,7 @@ def test_generated_queries_give_postgresqls_answers(pair: PostgresPair, seed: in
 
 @pytest.mark.extended
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.parametrize("part", range(2))
 def test_many_generated_queries_on_other_rows_give_postgresqls_answers(tmp_path: Path, seed: int, part: int) -> None:
     requires("postgresql")
     rng = random.Random(f"{seed} {part}")

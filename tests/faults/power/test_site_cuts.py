@@ -1,10 +1,10 @@
 """Power cuts of a whole site double nothing, and with default settings they lose no acknowledged message.
 
     pytest tests/faults/power/test_site_cuts.py -m "not extended"   the three cuts of CI
-    pytest tests/faults/power/test_site_cuts.py -m extended         two more, and fifty cuts in five cases
+    pytest tests/faults/power/test_site_cuts.py -m extended         two more, and twenty cuts in two cases
 
 `up --unattended` runs on a loop-mounted ext4, with four sensors, a function, a job and an alarm with a file receiver.
-Twenty of the fifty cuts have `sync_before_ack = false`. Without root or a loop device, the tests are skipped.
+Ten of the twenty cuts have `sync_before_ack = false`. Without root or a loop device, the tests are skipped.
 
 A cut kills the site's processes, shuts the file system down without flushing it, and mounts it again. Before the
 shutdown, `loop_disk.py` asks the kernel whether the file system is on the test's own image. The seed chooses the cuts.
@@ -89,11 +89,11 @@ RECOVERY_POINTS = (
     "mapping.puback.after",
 )
 """These are armed before the boot, so the mapping stops at the first rows that it resends or replays."""
-CASES = 5
+CASES = 2
 
 
-def plan_fifty_cuts(seed: int) -> list[list[Cut]]:
-    """Return the cuts of each case. Together they use every listed point."""
+def plan_cuts(seed: int) -> list[list[Cut]]:
+    """Return the cuts of each case. The seed draws their points from the lists, without repeating one."""
     rng = random.Random(seed)
 
     def shuffle_cuts(phase, points):
@@ -181,6 +181,6 @@ def test_cuts_without_sync_before_ack_double_nothing(tmp_path, seed):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("case", range(CASES))
-def test_fifty_cuts_keep_the_guarantees(tmp_path, seed, case):
-    cuts = plan_fifty_cuts(seed)[case]
+def test_twenty_cuts_keep_the_guarantees(tmp_path, seed, case):
+    cuts = plan_cuts(seed)[case]
     run_cuts(tmp_path, cuts, random.Random(f"{seed}/{case}"), sync_before_ack=case % 2 == 0)

@@ -15,7 +15,8 @@ from lake.commits import Commits
 from tests.property.alarms import world
 from tests.property.alarms.model import UNSPECIFIED, run_scenario
 from tests.property.alarms.operations import Operation, Rule, SetRule, StepClock
-from tests.property.alarms.scenarios import generate_scenario
+from tests.property.alarms.scenarios import REMOTE_SEEDS_FROM, generate_scenario
+from tests.property.alarms.test_model import CI_SEEDS
 
 THRESHOLD_EVENTS = {"limit raised", "limit ended", "taken back", "raised by an edit", "imported", "killed"}
 
@@ -90,11 +91,12 @@ def test_alarms_on_a_column_equal_a_replay() -> None:
 @pytest.mark.parametrize("run", [run_on_stream, run_on_stream_and_readings, run_on_job_table])
 def test_alarms_on_columns_equal_a_replay_in_many_seeds(run: Callable[[int], Counter[str]], seed: int) -> None:
     counts = Counter[str]()
-    for scenario_seed in range(seed, seed + 20):
+    first = seed % REMOTE_SEEDS_FROM
+    for scenario_seed in {*range(first, first + 4), *CI_SEEDS}:
         try:
             counts += run(scenario_seed)
         except Exception as error:
             error.add_note(f"the scenario's seed is {scenario_seed}")
             raise
-    assert counts[UNSPECIFIED] <= 7
+    assert counts[UNSPECIFIED] <= 2
     assert counts.keys() >= THRESHOLD_EVENTS

@@ -12,6 +12,7 @@ from tests.simulation.lake_transaction.sabotages import edited
 
 CI_SEEDS = (3, 46, 52)
 """Together they have each of EVENTS. After a change to the scenarios, choose new ones that do."""
+SEEDS_THAT_FOUND_FAULTS = (50,)
 EVENTS = {
     *("early", "late", "imported"),
     *("limit raised", "limit ended", "silence raised", "silence ended", "query raised", "query ended"),
@@ -44,8 +45,8 @@ def test_alarms_equal_a_replay_in_a_few_seeds_that_have_each_kind_of_event() -> 
 @pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_in_many_seeds(seed: int) -> None:
-    counts = run_seeds(range(seed, seed + 60))
-    assert counts.pop(UNSPECIFIED, 0) <= 15
+    counts = run_seeds({*range(seed, seed + 17), *CI_SEEDS, *SEEDS_THAT_FOUND_FAULTS})
+    assert counts.pop(UNSPECIFIED, 0) <= 5
     assert counts.keys() == EVENTS
 
 
@@ -56,8 +57,8 @@ def test_alarms_equal_a_replay_for_metered_gateways_and_their_children() -> None
 @pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_for_remote_sites_in_many_seeds(seed: int) -> None:
-    counts = run_seeds(range(REMOTE_SEEDS_FROM + seed, REMOTE_SEEDS_FROM + seed + 20))
-    assert counts[UNSPECIFIED] <= 5
+    counts = run_seeds(range(REMOTE_SEEDS_FROM + seed, REMOTE_SEEDS_FROM + seed + 8))
+    assert counts[UNSPECIFIED] <= 2
     assert counts.keys() >= REMOTE_EVENTS
 
 
@@ -68,8 +69,8 @@ def test_alarms_equal_a_replay_for_texts_and_states() -> None:
 @pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_alarms_equal_a_replay_for_texts_and_states_in_many_seeds(seed: int) -> None:
-    counts = run_seeds(range(-seed - 20, -seed))
-    assert counts[UNSPECIFIED] <= 5
+    counts = run_seeds(range(-seed - 8, -seed))
+    assert counts[UNSPECIFIED] <= 2
     assert counts.keys() >= STATE_EVENTS
 
 

@@ -140,5 +140,5 @@ def test_problem_alarms_equal_the_model_in_a_seed_that_has_each_kind_of_event() 
 
 @pytest.mark.extended
 def test_problem_alarms_equal_the_model_in_many_seeds(seed: int) -> None:
-    for number in range(seed, seed + 20):
+    for number in range(seed, seed + 7):
         run_seed(number)

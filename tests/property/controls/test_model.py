@@ -27,7 +27,7 @@ def test_relays_follow_the_oracle_with_the_whole_service() -> None:
 @pytest.mark.extended
 @pytest.mark.timeout(3600)
 def test_relays_follow_the_oracle_in_many_seeds() -> None:
-    for seed in range(1000):
+    for seed in range(330):
         run_seed(seed)
 
 

@@ -6,9 +6,10 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 
 from tests.simulation.lake_transaction.sabotages import edited
 
@@ -33,6 +34,7 @@ def main() -> int:
     parser.add_argument("--forget", action="store_true", help="use the scenarios about steps with forget=")
     parser.add_argument("--stored", action="store_true", help="use the scenarios about steps with stored=True")
     parser.add_argument("--life", action="store_true", help="use the scenarios about a job's edits and reruns")
+    parser.add_argument("--timezone", default="UTC", help="the zone in which the tables are read")
     arguments = parser.parse_args()
     generate = generate_scenario
     if arguments.retention or arguments.sabotage in RETENTION_SABOTAGES:
@@ -45,6 +47,8 @@ def main() -> int:
     if arguments.life:
         generate, model_class = generate_job_life, JobLifeModel
 
+    run = partial(run_scenario, timezone=arguments.timezone, model_class=model_class)
+
     logging.disable(logging.WARNING)
     outcomes: Counter[str] = Counter()
     failed = []
@@ -54,10 +58,10 @@ def main() -> int:
             outcomes["seeds"] += 1
             operations = generate(seed)
             try:
-                outcomes += run_scenario(operations, model_class=model_class)
+                outcomes += run(operations)
             except Exception as error:  # noqa: BLE001 - any error of the product fails the seed
                 failed.append(seed)
-                operations, last_error = shrink(operations, error, time.monotonic() + arguments.shrink_s, model_class)
+                operations, last_error = shrink(operations, error, time.monotonic() + arguments.shrink_s, run)
                 print(f"seed {seed} fails:", *operations, sep="\n    ")
                 print(*traceback.format_exception(last_error, limit=-4), sep="", flush=True)
                 if arguments.sabotage:
@@ -68,7 +72,7 @@ def main() -> int:
 
 
 def shrink(
-    operations: list[op.Operation], error: Exception, deadline_s: float, model_class: type[Model] = Model
+    operations: list[op.Operation], error: Exception, deadline_s: float, run: Callable[[list[op.Operation]], object]
 ) -> tuple[list[op.Operation], Exception]:
     """Return a simpler list that fails in the same way, and its error."""
     for index in reversed(range(len(operations))):
@@ -80,7 +84,7 @@ def shrink(
                     return operations, error
                 candidate = [*operations[:index], *simpler, *operations[index + 1 :]]
                 try:
-                    run_scenario(candidate, model_class=model_class)
+                    run(candidate)
                 except Exception as other:  # noqa: BLE001 - compared with the first error
                     if type(other) is type(error) and str(other)[:16] == str(error)[:16]:
                         operations, error, is_simpler = candidate, other, bool(simpler)

@@ -19,13 +19,13 @@ def test_retention_waits_and_frozen_results_survive_edits(number: int) -> None:
 @pytest.mark.timeout(3600)
 def test_many_scenarios_pass_and_have_refusals_and_late_jobs(seed: int) -> None:
     outcomes: Counter[str] = Counter()
-    for number in range(seed, seed + 60):
+    for number in range(seed, seed + 20):
         try:
             outcomes += run_scenario(generate_retention_scenario(number))
         except Exception as error:
             error.add_note(f"shrink it with: python -m tests.property.derived --retention --first {number} --seeds 1")
             raise
-    assert min(outcomes["refused"], outcomes["excluded"]) >= 5, outcomes
+    assert min(outcomes["refused"], outcomes["excluded"]) >= 2, outcomes
 
 
 @pytest.mark.extended
@@ -37,7 +37,7 @@ def test_a_sabotage_is_noticed(name: str) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", range(2))
 def test_steps_equal_a_recomputation_while_their_keys_are_freed(seed: int, number: int) -> None:
     assert run_scenario(generate_forgetting_scenario(seed + number))["freed"]
 

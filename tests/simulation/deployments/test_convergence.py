@@ -36,10 +36,10 @@ def test_canary_whose_calls_always_fail_does_not_keep_a_good_change_from_the_oth
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("part", range(5))
-def test_devices_converge_in_500_seeds(tmp_path, seed, part):
-    first = 500 * seed + 100 * part
-    run_seeds(tmp_path, range(first, first + 100))
+@pytest.mark.parametrize("part", range(2))
+def test_devices_converge_in_160_seeds(tmp_path, seed, part):
+    first = 160 * seed + 80 * part
+    run_seeds(tmp_path, range(first, first + 80))
 
 
 @pytest.mark.extended

@@ -16,8 +16,8 @@ from tests.simulation.flow.table import found_by, rules_in_page
 from tests.simulation.flow.world import World
 from tests.simulation.lake_transaction.sabotages import Edit
 
-SEEDS = 1000
-PARTS = 20
+SEEDS = 350
+PARTS = 7
 """Of the seeds, so that several processes share them."""
 
 

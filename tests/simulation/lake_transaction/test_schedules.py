@@ -12,7 +12,6 @@ from tests.simulation.lake_transaction.setups import LARGE, MEDIUM, SMALL
 
 BY_NAME = {setup.name: setup for setup in (*SMALL, *MEDIUM)}
 SEEDS = 20
-SEEDS_LONG = 80
 
 
 def _all_schedules(setup: Setup) -> None:
@@ -56,7 +55,7 @@ def test_transactions_keep_invariants_under_seeded_schedules(setup: Setup, seed:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("setup", LARGE, ids=lambda setup: setup.name)
 def test_transactions_keep_invariants_under_more_seeded_schedules(setup: Setup, seed: int) -> None:
-    _seeds(setup, seed, SEEDS_LONG)
+    _seeds(setup, seed + SEEDS, SEEDS)
 
 
 @pytest.mark.extended

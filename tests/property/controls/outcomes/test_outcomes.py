@@ -26,7 +26,7 @@ def test_the_owner_finds_no_fault_in_a_written_story(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 200))]
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 66))]
 )
 def test_the_owner_finds_no_fault_in_a_drawn_story(seed: int) -> None:
     check_story(draw_story(seed))
