@@ -23,6 +23,7 @@ from edgewater.errors import RetryError, StopError
 from edgewater.protocol import columns, wire
 from edgewater.protocol.mqtt_url import parse_mqtt_endpoints
 from edgewater.protocol.names import EPOCH_MAX, epoch_created_s
+from tests.support.cases import as_extended
 from tests.support.data.child_batches import children_body
 from tests.support.data.spooled import DEVICE, append_batches, batch, open_spool
 from tests.support.fakes.standing_clock import TRUE_US, WAIT_S, WRONG_US, Clocks, read_rows
@@ -110,7 +111,7 @@ def test_stand_in_holds_the_lock_of_the_card(device: Device, tmp_path: Path) -> 
         pass
 
 
-@pytest.mark.parametrize("rows", [56, 200])
+@pytest.mark.parametrize("rows", [200, *as_extended(56)])
 @pytest.mark.parametrize("policy", ["reject", "drop-oldest"])
 def test_full_stand_in_follows_the_policy_within_a_quarter_of_the_run_folder(
     device: Device, policy: str, rows: int

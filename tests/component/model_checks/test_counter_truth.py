@@ -10,6 +10,7 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError
+from tests.support.cases import as_extended
 from tests.support.data.simulated_meters import AUTUMN, SPRING, ZONE, Meter, simulate_meter, to_table
 
 GLITCHES = ("zeros", "stale totals", "spikes")
@@ -87,7 +88,7 @@ def test_nearly_all_days_of_meters_with_every_kind_of_glitch_are_right_and_none_
     assert after.keys() <= before.keys()
 
 
-@pytest.mark.parametrize("load", ["house", "sun", "wallbox"])
+@pytest.mark.parametrize("load", ["house", *as_extended("sun", "wallbox")])
 def test_days_are_right_with_any_four_glitches_in_a_row_or_a_long_one(data_lake, load):
     distortions = {
         "zero": lambda _: 0.0,
@@ -210,10 +211,10 @@ def test_short_series_are_bridged_restarted_or_unknown(data_lake):
     ("gap", "meters"),
     [
         ("1 hour", MANY_KINDS_OF_GLITCH),
-        ("15 hours", MANY_KINDS_OF_GLITCH),
         ("25 hours", {"logger": Meter(faults=("averaged zeros", "slow return"))}),
+        *as_extended(("15 hours", MANY_KINDS_OF_GLITCH)),
     ],
-    ids=["1 hour", "15 hours", "25 hours"],
+    ids=["1 hour", "25 hours", "15 hours"],
 )
 def test_hour_depends_only_on_the_readings_within_max_gap(data_lake, seed, gap, meters):
     """A stored job computes each hour from no more than those."""

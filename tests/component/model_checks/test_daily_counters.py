@@ -16,6 +16,7 @@ from lake.commits import open_commits
 from lake.derived.planner import plan_in_snapshot
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
+from tests.support.cases import as_extended
 from tests.support.data.daily_meters import DailyMeter, simulate_daily_meter
 from tests.support.data.simulated_meters import AUTUMN, SPRING, ZONE, History, Meter, simulate_meter, to_table
 
@@ -99,7 +100,7 @@ def draw_clean_counter(chance):
     return readings, totals
 
 
-@pytest.mark.parametrize("options", [DAILY, f"{DAILY}, max_gap := '25 hours'"])
+@pytest.mark.parametrize("options", [DAILY, *as_extended(f"{DAILY}, max_gap := '25 hours'")])
 def test_reset_neither_adds_use_nor_takes_yesterdays_away_whenever_it_is_asked(data_lake, seed, options):
     chance = random.Random(seed)
     series, expected = {}, {}
@@ -238,7 +239,7 @@ def test_overflow_loses_nothing_and_a_reset_from_above_half_the_modulus_is_no_ov
     assert sums == {"25 an hour": (2 * 23 * 25, 2, 48), "70 an hour": (2 * 23 * 70, 2, 48)}
 
 
-@pytest.mark.parametrize("gap", ["1 hour", "1 day", "1499 minutes"])
+@pytest.mark.parametrize("gap", ["1499 minutes", *as_extended("1 hour", "1 day")])
 def test_max_gap_that_is_shorter_than_the_longest_day_is_refused_even_without_rows(data_lake, gap):
     store_series(data_lake, {"meter": [(0, 0)]})
 

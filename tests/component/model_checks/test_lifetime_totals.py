@@ -9,6 +9,7 @@ import pytest
 
 import lake
 from edgewater.errors import RejectError
+from tests.support.cases import as_extended
 from tests.support.data.simulated_meters import Meter, simulate_meter, to_table
 
 START = datetime(2026, 6, 1, tzinfo=UTC)
@@ -71,7 +72,7 @@ def simulate_section(chance, level):
     return values
 
 
-@pytest.mark.parametrize("options", ["", ", max_gap := '2 days'"])
+@pytest.mark.parametrize("options", [", max_gap := '2 days'", *as_extended("")])
 def test_periods_add_up_to_the_last_good_reading_minus_the_first_between_gaps_and_replacements(
     data_lake, seed, options
 ):
@@ -218,7 +219,7 @@ def test_without_glitches_every_rise_counts_and_every_fall_is_unknown(data_lake)
     assert query_totals(data_lake, ", glitches := false") == {"meter": (48204, 2)}
 
 
-@pytest.mark.parametrize("value", ["'Never'", "'weekly'", "false"])
+@pytest.mark.parametrize("value", ["'weekly'", *as_extended("'Never'", "false")])
 def test_unknown_declaration_is_refused_even_without_rows(data_lake, value):
     store_hourly(data_lake, {"meter": [1, 2]})
 
@@ -226,7 +227,9 @@ def test_unknown_declaration_is_refused_even_without_rows(data_lake, value):
         data_lake.query(f"FROM counter_increase((FROM samples WHERE false), '1 day', restarts := {value})").dicts()
 
 
-@pytest.mark.parametrize(("gap", "options"), [("1 hour", ""), ("15 hours", ""), ("2 hours", ", rollover := 655.36")])
+@pytest.mark.parametrize(
+    ("gap", "options"), [("2 hours", ", rollover := 655.36"), *as_extended(("1 hour", ""), ("15 hours", ""))]
+)
 def test_hour_depends_only_on_the_readings_within_max_gap(data_lake, seed, gap, options):
     """A stored job computes each hour from no more than those."""
     faults = (*GLITCHES, "averaged zeros", "steps back", "slow return")

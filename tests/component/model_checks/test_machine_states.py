@@ -98,7 +98,12 @@ def find_shift(minute):
 FURTHER_PLANTS = [pytest.param((season, number), marks=pytest.mark.extended) for season in STARTS for number in (1, 2)]
 
 
-@pytest.mark.parametrize("plant", [("spring", 0), ("autumn", 0), *FURTHER_PLANTS], indirect=True, ids=str)
+@pytest.mark.parametrize(
+    "plant",
+    [("spring", 0), *FURTHER_PLANTS, pytest.param(("autumn", 0), marks=pytest.mark.extended)],
+    indirect=True,
+    ids=str,
+)
 def test_queries_of_a_period_give_the_truth(plant, seed):
     plant.lake.write(build_tables(plant.rows))
     chance = random.Random(seed)

@@ -13,6 +13,7 @@ from edgewater import Job
 from edgewater.errors import RejectError
 from edgewater.testing import JobKit
 from lake.query.macros.series_macros import SERIES_COLUMNS
+from tests.support.cases import as_extended
 
 # Each period has the start, the zone, the window in SQL and in pandas, and the step of which all times are multiples.
 PERIODS = {
@@ -201,7 +202,8 @@ def test_equal_times_unset_clocks_and_subqueries(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("tolerance", "increase", "resets"), [(0, 150_003.6, 4), (0.05, 150_003.6, 4), (0.1, 2.9, 1), (1e6, -49_997.2, 0)]
+    ("tolerance", "increase", "resets"),
+    [(0.05, 150_003.6, 4), (0.1, 2.9, 1), *as_extended((0, 150_003.6, 4), (1e6, -49_997.2, 0))],
 )
 def test_fall_within_the_tolerance_is_no_reset_and_is_not_counted_twice(tmp_path, tolerance, increase, resets):
     values = [50_000.2, 50_000.1, 50_000.3, 50_000.2, 50_000.1, 3]

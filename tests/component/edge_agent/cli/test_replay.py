@@ -12,6 +12,7 @@ from edge_agent.file_import.progress_bar import UNREADABLE_ROWS_PRINTED, Progres
 from edge_agent.file_import.replay.replay_speed import ReplayThrottle
 from edgewater.cli.main import main
 from edgewater.system.clock import ManualClock
+from tests.support.cases import as_extended
 from tests.support.fakes.replay_harness import Site
 
 
@@ -116,7 +117,7 @@ def test_only_the_first_unreadable_rows_are_printed_but_all_are_counted() -> Non
     assert len(stream.getvalue().splitlines()) == UNREADABLE_ROWS_PRINTED + 1
 
 
-@pytest.mark.parametrize("name", ["data.csv", "data.jsonl", "data.parquet"])
+@pytest.mark.parametrize("name", ["data.csv", "data.parquet", *as_extended("data.jsonl")])
 def test_csv_json_lines_and_parquet_give_the_same_readings_and_dead_letter(tmp_path: Path, name: str) -> None:
     site = Site(tmp_path, name)
     if name.endswith("csv"):

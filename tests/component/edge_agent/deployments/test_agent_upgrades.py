@@ -10,6 +10,7 @@ import pytest
 
 from edge_agent.deployments.agent_upgrades import ROUNDS_MAX
 from edge_agent.install import launch
+from tests.support.cases import as_extended
 from tests.support.fakes.deployed_device import ReleaseServer
 from tests.support.fakes.upgraded_device import INSTALLED, UpgradedDevice, add_bundle, pretend_to_be_installed
 
@@ -133,10 +134,12 @@ def test_crashes_that_are_far_apart_cause_no_fallback(device: UpgradedDevice) ->
     ("changes", "manifest", "reason"),
     [
         ({"edge_agent/spool_file.py": b"VERSION = 99"}, {}, "stores the spool in format 99"),
-        ({"edge_agent/deployments/state.py": b"STATE_FORMAT = 99"}, {}, "stores the deployments in format 99"),
         ({"edge_agent/deployments/agent_upgrades.py": None}, {}, "too old to accept upgrades"),
         ({"edge_agent/agent.py": b"import missing"}, {}, "does not load here: ModuleNotFoundError"),
         ({}, {"machine": "vax"}, "is for vax"),
+        *as_extended(
+            ({"edge_agent/deployments/state.py": b"STATE_FORMAT = 99"}, {}, "stores the deployments in format 99")
+        ),
     ],
 )
 def test_unusable_bundle_fails_without_a_restart(
@@ -179,7 +182,7 @@ def test_trial_that_the_launcher_cannot_count_never_starts_and_is_given_up(
 
 
 @pytest.mark.parametrize("name", [launch.RECORD, launch.REQUEST])
-@pytest.mark.parametrize("content", ["{", '{"passed": 7, "trial": 7}'])
+@pytest.mark.parametrize("content", ["{", *as_extended('{"passed": 7, "trial": 7}')])
 def test_device_converges_after_a_file_is_damaged(device: UpgradedDevice, name: str, content: str) -> None:
     (device.folder / name).write_text(content)
     device.restart()

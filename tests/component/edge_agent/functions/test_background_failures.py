@@ -4,6 +4,7 @@ import pytest
 
 from edge_agent.functions.supervision.process_handle import RESTART_MAX_S
 from edge_agent.functions.supervision.restart_policy import TIMEOUT_ADVICE
+from tests.support.cases import as_extended
 
 THREAD = """\
 import threading
@@ -147,11 +148,11 @@ def test_failed_thread_of_a_web_application_is_reported_without_advice(device):
 @pytest.mark.parametrize(
     ("start", "problem"),
     [
-        ("tasks.append(asyncio.create_task(fail()))", "a task failed with OSError"),
         ("asyncio.create_task(fail())", "a task failed with OSError"),
         ("asyncio.get_running_loop().call_soon(lambda: 1 / 0)", "a callback failed with ZeroDivisionError"),
+        *as_extended(("tasks.append(asyncio.create_task(fail()))", "a task failed with OSError")),
     ],
-    ids=["kept", "dropped", "callback"],
+    ids=["dropped", "callback", "kept"],
 )
 def test_failed_task_restarts_a_function_with_a_timeout(device, caplog, start, problem):
     device.open("task")

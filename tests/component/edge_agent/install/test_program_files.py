@@ -15,6 +15,7 @@ from edge_agent.install import program_files
 from edge_agent.install.bundle import PLATFORMS
 from edge_agent.install.open_bundle import machine_architecture, unpack_bundle
 from edgewater.server_packages import SERVER_PACKAGES
+from tests.support.cases import as_extended
 
 
 def test_version_is_complete_synced_and_readable_before_it_is_renamed_into_place(
@@ -58,7 +59,9 @@ def run_on(device: Path, *words: str, cwd: Path) -> subprocess.CompletedProcess[
     return subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("words", ["--help", "agent install --help", "import --help", "settings", "completion bash"])
+@pytest.mark.parametrize(
+    "words", ["agent install --help", "import --help", *as_extended("--help", "settings", "completion bash")]
+)
 def test_device_commands_work_without_the_server_packages(device: Path, tmp_path: Path, words: str) -> None:
     assert not any((device / package).exists() for package in SERVER_PACKAGES)
     result = run_on(device, *words.split(), cwd=tmp_path)
@@ -66,14 +69,14 @@ def test_device_commands_work_without_the_server_packages(device: Path, tmp_path
     assert "agent" in result.stdout or "import" in result.stdout
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+@pytest.mark.parametrize("shell", ["bash", *as_extended("zsh", "fish")])
 def test_completion_on_a_device_has_only_the_commands_that_work_there(device: Path, tmp_path: Path, shell: str) -> None:
     script = run_on(device, "completion", shell, cwd=tmp_path).stdout
     assert "spool-policy" in script
     assert "dead-letters" not in script
 
 
-@pytest.mark.parametrize("words", ["up", "query", "jobs", "settings bridge"])
+@pytest.mark.parametrize("words", ["up", "settings bridge", *as_extended("query", "jobs")])
 def test_server_command_on_a_device_says_what_to_install(device: Path, tmp_path: Path, words: str) -> None:
     (tmp_path / "lake.py").write_text("raise SystemExit('the file of the user ran')")
     result = run_on(device, *words.split(), cwd=tmp_path)

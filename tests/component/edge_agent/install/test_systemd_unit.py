@@ -10,6 +10,7 @@ import pytest
 
 from edge_agent.install.paths import UNIT, InstallLayout, system_layout, user_layout
 from edge_agent.install.systemd_unit import render_timer, render_unit
+from tests.support.cases import as_extended
 from tests.support.required import requires
 
 EXPOSURE_MAX = 2.0
@@ -19,7 +20,7 @@ USER = user_layout({"HOME": "/srv/a home", "XDG_STATE_HOME": "relative"}, 1000)
 
 
 @pytest.mark.parametrize("layout", [SYSTEM, USER], ids=["system", "user"])
-@pytest.mark.parametrize("version", [252, 257, "once"])
+@pytest.mark.parametrize("version", [257, "once", *as_extended(252)])
 def test_unit_passes_systemd_analyze_verify(layout: InstallLayout, version: int | str, tmp_path: Path) -> None:
     """Warnings about the restart backoff options are ignored, because an older systemd does not know them."""
     requires("systemd-analyze")

@@ -18,7 +18,7 @@ from edge_agent.uplink.spool_writer import SubmittedBatch
 from edgewater.errors import RetryError, StopError
 from edgewater.limits import MIB
 from edgewater.system.clock import ManualClock
-from tests.support.cases import extended_except
+from tests.support.cases import as_extended, extended_except
 from tests.support.data.spooled import append_batches, batch, body, open_spool, value_of
 from tests.support.fakes.sender_bench import Bench
 from tests.support.faults.chaos_disk import full_disk, small_disk
@@ -148,7 +148,7 @@ def test_backlog_that_filled_the_disk_is_deleted_although_a_log_takes_the_rest(o
         card.fill()
 
 
-@pytest.mark.parametrize(("pad", "count"), [(0, 200), (600, 100), (400_000, 1), (400_000, 30)])
+@pytest.mark.parametrize(("pad", "count"), [(0, 200), (400_000, 30), *as_extended((600, 100), (400_000, 1))])
 def test_small_and_large_batches_keep_flowing_after_a_log_fills_the_disk(open_card, pad, count):
     card = open_card("24m")
     for _ in range(10):

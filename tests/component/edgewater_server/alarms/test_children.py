@@ -16,6 +16,7 @@ from edgewater_server.status.device_stats import read_presence_list
 from edgewater_server.status.observation import StackObservation
 from lake.devices.registry import RegistryEntry, make_metadata_lookup
 from stream_jobs.presence.tracker import PresenceTracker
+from tests.support.cases import as_extended
 from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.ingest_status import build_ingest_status
 
@@ -66,7 +67,7 @@ class Plant:
         return {item.device or item.site for item in self.alarms}
 
 
-@pytest.mark.parametrize("rule", [MINUTE, 'silent = "usual"', f'{MINUTE}\ndevice = "gw1~*"'])
+@pytest.mark.parametrize("rule", [MINUTE, *as_extended('silent = "usual"', f'{MINUTE}\ndevice = "gw1~*"')])
 def test_dead_child_raises_one_alarm_and_a_dead_gateway_one(tmp_path: Path, rule: str) -> None:
     plant = Plant(tmp_path, rule)
     assert plant.run(300, "abc") == set()
@@ -100,7 +101,7 @@ def test_rule_for_other_devices_watches_neither_the_gateway_nor_its_children(tmp
 
 
 @pytest.mark.parametrize("device", ["gw1", "gw1~b"])
-@pytest.mark.parametrize("expected", ["no", "retired"])
+@pytest.mark.parametrize("expected", ["no", *as_extended("retired")])
 def test_childs_alarm_ends_when_it_or_its_gateway_is_no_longer_expected(
     tmp_path: Path, device: str, expected: str
 ) -> None:
@@ -141,7 +142,7 @@ def test_lone_gateway_whose_children_inherit_its_site_raises_its_own_alarm(tmp_p
 METERS = string.ascii_letters[:30]
 
 
-@pytest.mark.parametrize("rule", [MINUTE, 'silent = "usual"', f'{MINUTE}\ndevice = "gw1~*"'])
+@pytest.mark.parametrize("rule", ['silent = "usual"', *as_extended(MINUTE, f'{MINUTE}\ndevice = "gw1~*"')])
 def test_dead_bus_raises_one_alarm_and_a_meter_that_stays_away_then_gets_its_own(tmp_path: Path, rule: str) -> None:
     plant = Plant(tmp_path, rule)
     plant.run(300, METERS + "12")

@@ -21,6 +21,7 @@ from edgewater_server.status.report_text import StatusRenderer
 from lake.commits import open_commits
 from lake.damage.reports import build_damage_notices
 from stream_jobs.service_alerts import DataLoss, ServiceAlertLog
+from tests.support.cases import as_extended
 from tests.support.data.statuses import make_function_entry
 from tests.support.fakes.problem_stack import RULE, ProblemStack
 
@@ -175,7 +176,7 @@ def test_dead_thread_reaches_every_outlet(stack: ProblemStack) -> None:
     check_outlets(stack, "alert", START_S)
 
 
-@pytest.mark.parametrize("downtime_s", [1, 86_400])
+@pytest.mark.parametrize("downtime_s", [86_400, *as_extended(1)])
 def test_single_loss_outlasts_other_alerts_and_a_restart_and_is_sent_once(stack: ProblemStack, downtime_s: int) -> None:
     stack.configure(RULE + 'for = "2h"\n')
     alerts = ServiceAlertLog()

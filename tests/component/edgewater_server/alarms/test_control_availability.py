@@ -15,7 +15,7 @@ from stream_jobs.ingest.mappings.message_handler import MappingMessageHandler
 from stream_jobs.presence.tracker import PresenceTracker
 from stream_jobs.shared_status import records
 from tests.component.edgewater_server.alarms.test_control_reports import PLUG, Site
-from tests.support.cases import extended_except
+from tests.support.cases import as_extended, extended_except
 from tests.support.data.mapped_rows import make_decoder
 
 TASMOTA = 'preset = "tasmota"\ntopic = ["tele/#", "stat/#"]'
@@ -88,12 +88,14 @@ class MappedSite(Site):
     ("keys", "topic", "online", "offline"),
     [
         (TASMOTA, WILL, "Online", "Offline"),
-        (TASMOTA + '\nfields = ["POWER"]', WILL, "Online", "Offline"),
         ('preset = "esphome"\ntopic = "#"', "plug-1/status", "online", "offline"),
         ('preset = "shelly"\ntopic = "#"', "plug-1/online", "true", "false"),
         ('preset = "shelly1"', "shellies/plug-1/online", "true", "false"),
         ('preset = "zigbee2mqtt"', "zigbee2mqtt/plug-1/availability", '{"state":"online"}', '{"state":"offline"}'),
-        ('preset = "zigbee2mqtt"', "zigbee2mqtt/plug-1/availability", "online", "offline"),
+        *as_extended(
+            (TASMOTA + '\nfields = ["POWER"]', WILL, "Online", "Offline"),
+            ('preset = "zigbee2mqtt"', "zigbee2mqtt/plug-1/availability", "online", "offline"),
+        ),
     ],
 )
 def test_wills_and_returns_are_known_across_restarts(tmp_path, keys, topic, online, offline):

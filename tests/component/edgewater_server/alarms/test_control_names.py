@@ -8,6 +8,7 @@ from stream_jobs.ingest.mappings.decoding.device_owners import list_full_names
 from stream_jobs.presence.topic_names import SPELLING_US
 from tests.component.edgewater_server.alarms.test_control_availability import TASMOTA, MappedSite
 from tests.component.edgewater_server.alarms.test_control_loop import Site
+from tests.support.cases import as_extended
 
 ZIGBEE = 'preset = "zigbee2mqtt"'
 SET = "zigbee2mqtt/{device}/set"
@@ -45,9 +46,7 @@ def site(tmp_path):
     ("keys", "heard", "device", "template", "topic"),
     [
         (ZIGBEE, ["zigbee2mqtt/living room"], "living-room", SET, "zigbee2mqtt/living room/set"),
-        (ZIGBEE, ["zigbee2mqtt/attic/Küche"], list_full_names("attic/Küche")[0], SET, "zigbee2mqtt/attic/Küche/set"),
         (TASMOTA, ["tele/anna/a/STATE", "tele/ben/a/STATE"], "ben-a", "cmnd/{device}/POWER", "cmnd/ben/a/POWER"),
-        (TASMOTA, ["tele/anna/a/STATE", "tele/ben/a/STATE"], "a", "cmnd/anna/{device}/POWER", "cmnd/anna/a/POWER"),
         (
             TASMOTA,
             ["tele/anna/a/STATE", "tele/a/STATE"],
@@ -55,8 +54,24 @@ def site(tmp_path):
             "cmnd/{device}/POWER",
             "cmnd/a/POWER",
         ),
-        ('topic = "in/#"\ndevice = "{field:id}"', ["in/living room"], "living-room", "out/{device}", "out/living-room"),
         (ZIGBEE, ["zigbee2mqtt/edgewater/a"], "edgewater-a", "{device}/set", "edgewater-a/set"),
+        *as_extended(
+            (
+                ZIGBEE,
+                ["zigbee2mqtt/attic/Küche"],
+                list_full_names("attic/Küche")[0],
+                SET,
+                "zigbee2mqtt/attic/Küche/set",
+            ),
+            (TASMOTA, ["tele/anna/a/STATE", "tele/ben/a/STATE"], "a", "cmnd/anna/{device}/POWER", "cmnd/anna/a/POWER"),
+            (
+                'topic = "in/#"\ndevice = "{field:id}"',
+                ["in/living room"],
+                "living-room",
+                "out/{device}",
+                "out/living-room",
+            ),
+        ),
     ],
 )
 def test_command_goes_to_the_heard_name_which_the_broker_guards(site, keys, heard, device, template, topic):

@@ -11,6 +11,7 @@ from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.component.edgewater_server.alarms.test_control_loop import LOW, PUMP, Site
+from tests.support.cases import as_extended
 
 _SEQS = itertools.count(1)
 
@@ -52,7 +53,7 @@ def test_threshold_lapses_without_its_own_number_and_returns_with_it(site, name,
 
 @pytest.mark.parametrize(
     ("condition", "registry"),
-    [("below = 2\nholds = true", {}), ("equals = 1", {}), ("below = 2", {"level.kind": "state"})],
+    [("below = 2\nholds = true", {}), ("below = 2", {"level.kind": "state"}), *as_extended(("equals = 1", {}))],
 )
 def test_value_that_holds_lapses_only_with_its_device(site, condition, registry):
     update_registry(site.lake, {"tank": {"site": "a", **registry}}, read_utc(site.clock))

@@ -13,7 +13,7 @@ from edgewater_server.alarms.controls.views import describe_control
 from lake.commits import open_commits
 from lake.tables.schema import READINGS
 from tests.component.edgewater_server.alarms.test_control_loop import DRY, LOW, PUMP, Site
-from tests.support.cases import extended_except
+from tests.support.cases import as_extended, extended_except
 
 PLUG = """
 [controls.pump]
@@ -433,7 +433,7 @@ def test_earlier_report_does_not_confirm_after(site, doubt):
 
 
 @pytest.mark.parametrize(
-    "stall", [{"partitions": {}}, {"partitions": {0: {"offset": 0, "end": 5}}}, {"workers_age_s": 1000.0}]
+    "stall", [{"partitions": {0: {"offset": 0, "end": 5}}}, *as_extended({"partitions": {}}, {"workers_age_s": 1000.0})]
 )
 def test_repeats_stop_once_the_workers_have_been_behind_for_expires_and_resume(site, stall):
     site.start_running(PLUG + 'repeat = "1m"\nexpires = "5m"\n', "person")

@@ -30,6 +30,7 @@ from stream_jobs.cluster.digests import describe_difference
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE, HOST_NAME_FILE
 from stream_jobs.cluster.lake_digests import DIGESTS_POSITION
 from stream_jobs.cluster.rule_difference import RULES
+from tests.support.cases import as_extended
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.fakes.probe_plant import START
 
@@ -219,7 +220,7 @@ def test_all_rules_apply_under_a_first_host_of_an_earlier_release(cluster):
     assert (cluster.take(), cluster.list_warnings()) == (["low raised", "pump on"], [])
 
 
-@pytest.mark.parametrize("stale", ["", edited(HOT)], ids=["added", "edited"])
+@pytest.mark.parametrize("stale", [edited(HOT), *as_extended("")], ids=["edited", "added"])
 @pytest.mark.parametrize("successor", ["first", "pull"])
 def test_open_alarm_outlasts_the_stale_host_and_its_restart(cluster, stale, successor):
     hot = rule("hot", "ends_below = 2")
@@ -292,11 +293,10 @@ def test_two_rules_of_one_reading_each_get_their_alarms_once(cluster):
     "condition",
     [
         'silent = "1m"',
-        'silent = "1m"\nreading = "hot"',
         "sql = \"SELECT device FROM readings WHERE name = 'hot'\"",
-        'problems = true\nfor = "10s"',
+        *as_extended('silent = "1m"\nreading = "hot"', 'problems = true\nfor = "10s"'),
     ],
-    ids=["silent", "silent reading", "sql", "problems"],
+    ids=["silent", "sql", "silent reading", "problems"],
 )
 def test_alarms_of_the_other_kinds_continue_too(cluster, condition):
     cluster.start(f'[[alarms]]\nname = "watch"\nto = "log"\n{condition}\n', HOT)

@@ -19,6 +19,7 @@ from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.jobs.state_store import StateTakenError
 from stream_jobs.lake_probe import LakeProbe
 from tests.component.edgewater_server.alarms.test_late_rows import Site
+from tests.support.cases import as_extended
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.wait import DEADLINE_S, until
 
@@ -160,7 +161,7 @@ def test_durations_are_measured_between_the_starts_of_queries(site, held):
     assert (raised, alarm["since"], alarm["until"]) == (set(), first_true, last_start)
 
 
-@pytest.mark.parametrize("change", ["edit", "removal", "clock step", "end of hours"])
+@pytest.mark.parametrize("change", ["edit", "clock step", *as_extended("removal", "end of hours")])
 def test_outdated_query_is_cancelled_and_raises_nothing(site, held, change):
     site.start(SLOW + 'hours = "21:00-22:00"\n')
     query = wait_for_query(held, 1)

@@ -17,6 +17,7 @@ from lake.tables.staging import PositionUpdate
 from lake.user_transactions.commit import publish_all
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
 from tests.component.edgewater_server.alarms.thresholds.test_rules import alarms
+from tests.support.cases import as_extended
 
 RULE = '[[alarms]]\nname = "stoppage"\nreading = "mode"\nfor = "5m"\nto = "me"\n'
 FAULT = RULE + 'equals = "FAULT"\n'
@@ -173,8 +174,8 @@ def test_waiting_rule_is_a_warning_until_the_registry_settles_it(
 
 @pytest.mark.parametrize(
     ("setting", "values"),
-    [("", {1: 2}), ("", {20: 2, 19: 0}), ("", {20: 2, 10: 2}), ("holds = false\n", {20: 2})],
-    ids=["not yet due", "recovered", "confirmed", "on purpose"],
+    [("", {1: 2}), ("holds = false\n", {20: 2}), *as_extended(("", {20: 2, 19: 0}), ("", {20: 2, 10: 2}))],
+    ids=["not yet due", "on purpose", "recovered", "confirmed"],
 )
 def test_rule_that_is_not_overdue_is_no_warning(tmp_path: Path, setting: str, values: dict[int, float]) -> None:
     stack = AlarmSetup(tmp_path, LIMIT + setting)

@@ -8,6 +8,7 @@ import pytest
 from edgewater import Job
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.rule_checks.test_coverage import WatchedLake, rows_of
+from tests.support.cases import as_extended
 
 COLUMN = 'stream = "scores"\nreading = "score"\n'
 HOP = """SELECT device, window_start + INTERVAL '30 min' AS ts, avg(value) AS score
@@ -54,8 +55,8 @@ def test_threshold_over_unfinished_windows_has_a_warning_until_they_trail(setup,
 
 @pytest.mark.parametrize(
     ("query", "options"),
-    [(BUCKETS, {"final": "1 min"}), (f"{HOP} HAVING count(*) >= 170", {}), (FORECAST, {})],
-    ids=["final", "having", "forecast"],
+    [(BUCKETS, {"final": "1 min"}), (FORECAST, {}), *as_extended((f"{HOP} HAVING count(*) >= 170", {}))],
+    ids=["final", "forecast", "having"],
 )
 def test_whole_windows_and_forecasts_have_no_warning(setup, query, options):
     define_scores(setup, query, **options)

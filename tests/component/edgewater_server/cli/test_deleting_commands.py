@@ -20,6 +20,7 @@ from edgewater.settings.project import DATA_DIRECTORY, LAKE_VARIABLE, SETTINGS_F
 from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from stream_jobs.cli import worker
+from tests.support.cases import as_extended
 from tests.support.data import level_files
 from tests.support.fakes.import_harness import ImportHarness
 
@@ -187,7 +188,9 @@ def test_options_decide_whether_a_command_deletes(command: str, *, expected: boo
 
 
 @pytest.mark.usefixtures("two_lakes")
-@pytest.mark.parametrize(("directory", "untouched"), [(PLANT, COPY), (COPY, PLANT), ("edgewater-data", PLANT)])
+@pytest.mark.parametrize(
+    ("directory", "untouched"), [(PLANT, COPY), ("edgewater-data", PLANT), *as_extended((COPY, PLANT))]
+)
 def test_dir_chooses_the_lake(directory: str, untouched: str) -> None:
     assert main(["lake", "drop", "prices", "--yes", "--dir", directory]) == 0
     assert list_lakes_with_prices() == [untouched]

@@ -20,6 +20,7 @@ from lake.devices.registry import update_registry
 from lake.tables.aggregate import partials_from
 from stream_jobs.worker.reporting import correction_watch
 from stream_jobs.worker.reporting.view_watch import ViewWatch
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import (
     assert_minutes_match_readings,
@@ -193,14 +194,16 @@ def test_period_whose_hours_have_lost_minutes_is_refused_although_its_readings_a
         (f"--name a {period(0, 60)} --scale 1", "would change nothing"),
         (f"--name a {period(60, 0)} --scale 2", "must be before --to"),
         (f"--name a {period(0, 60)} --scale 0", "would destroy the values"),
-        (f"--name a {period(0, 60)} --scale 1/0", "would destroy the values"),
         (f"--name a {period(0, 60)} --scale 0,1", "is not a factor"),
-        (f"--name a {period(0, 60)} --scale 1e999999999", "is not a factor"),
         (f"--name a {period(0, 60)} --shift nan", "not a finite number"),
         ("--name a --rename ' '", "is not a name"),
         ("--name a --rename b", "anna already has rows of 'b'"),
         ("--name a --rename a", "also selects the new name"),
         ("--name '?' --rename c", "would get the same name"),
+        *as_extended(
+            (f"--name a {period(0, 60)} --scale 1/0", "would destroy the values"),
+            (f"--name a {period(0, 60)} --scale 1e999999999", "is not a factor"),
+        ),
     ],
 )
 def test_invalid_correction_is_refused_and_changes_nothing(data_lake, capsys, words, message):
@@ -247,11 +250,13 @@ def test_outside_utc_yes_needs_an_offset_and_both_previews_have_local_times(data
     [
         ([100, 101, 1020, 1030, 104], "", "--scale 0.1", []),
         ([100, 101, 102, 103, 104], "", "--scale 0.1", ["101 to 10.2", "10.3 to 104"]),
-        ([100, 101, 10200, 10300], "never", "--scale 0.1", ["101 to 1020"]),
-        ([100, 101, 2, 3], "never", "--shift 100", []),
         ([100, 101, 2, 3, 4], "never", "--shift 100", ["103 to 4"]),
-        ([10, 20, 1, 200, 0], "daily", "--scale 0.1", []),
         ([10, 20, 30, 40, 0], "daily", "--scale 0.1", ["20 to 3"]),
+        *as_extended(
+            ([100, 101, 10200, 10300], "never", "--scale 0.1", ["101 to 1020"]),
+            ([100, 101, 2, 3], "never", "--shift 100", []),
+            ([10, 20, 1, 200, 0], "daily", "--scale 0.1", []),
+        ),
     ],
 )
 def test_preview_warns_of_the_steps_that_remain_in_a_counter(data_lake, correct, values, restarts, options, steps):

@@ -11,6 +11,7 @@ import pytest
 
 import lake
 from edgewater.cli.main import main
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.minutes import (
     assert_minutes_match_readings,
@@ -86,7 +87,8 @@ def test_delete_readings_by_name_and_period_keeps_other_names_and_streams(here: 
     "command", [["erase", "anna"], ["delete-readings", "anna", *_period(0, 300)], ["delete-readings", "a*"]]
 )
 @pytest.mark.parametrize(
-    ("stdin", "reason"), [(io.StringIO("yes\n"), "add --yes"), (_Terminal("no\n"), "not yes"), (_Terminal(), "not yes")]
+    ("stdin", "reason"),
+    [(io.StringIO("yes\n"), "add --yes"), (_Terminal("no\n"), "not yes"), *as_extended((_Terminal(), "not yes"))],
 )
 def test_commands_show_the_rows_and_change_nothing_without_a_confirmation(
     here: lake.Lake,

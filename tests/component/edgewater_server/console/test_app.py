@@ -26,6 +26,7 @@ from edgewater_server.console.monitoring.status_poller import StatusPoller
 from edgewater_server.console.pages import PAGES
 from edgewater_server.console.sql import query_api
 from lake.tables.aggregate import partials_from
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.data.landed_lake import landed_lake
 from tests.support.wait import DEADLINE_S
@@ -214,7 +215,9 @@ def test_values_returns_the_latest_numbers_of_the_listed_devices(page: TestClien
     assert page.get("/api/values?state=silent").json() == {}
 
 
-@pytest.mark.parametrize(("points", "step"), [(1, 900), (3, 300), (7, 120), (50, 15), (100, 10), (800, 1)])
+@pytest.mark.parametrize(
+    ("points", "step"), [(1, 900), (50, 15), (800, 1), *as_extended((3, 300), (7, 120), (100, 10))]
+)
 def test_series_totals_are_equal_at_every_zoom_level(page: TestClient, points: int, step: int) -> None:
     answer = page.get(
         "/api/series", params={"device": "cellar", "from": START_S, "to": START_S + 600, "points": points}
@@ -276,7 +279,7 @@ def test_series_falls_back_to_minutes_if_raw_rows_were_deleted(directory: Path, 
 
 
 @pytest.mark.parametrize(
-    "times", [{}, {"from": "5", "to": "4"}, {"from": "nan", "to": "4"}, {"from": "0", "to": "1e14"}]
+    "times", [{"from": "5", "to": "4"}, {"from": "nan", "to": "4"}, *as_extended({}, {"from": "0", "to": "1e14"})]
 )
 def test_series_rejects_an_invalid_time_range(page: TestClient, times: dict[str, str]) -> None:
     answer = page.get("/api/series", params={"device": "cellar", **times})
@@ -305,11 +308,16 @@ def test_query_with_time_and_numbers_returns_a_chart_in_time_order(page: TestCli
 @pytest.mark.parametrize(
     "sql",
     [
-        "SELECT value FROM readings", "SELECT ts, device FROM readings", "SELECT ts, value FROM readings LIMIT 1",
-        "SELECT ts, 'nan'::DOUBLE AS value FROM readings", "SELECT 'infinity'::TIMESTAMP AS ts, value FROM readings",
-        "SELECT DATE '2024-01-01' AS day, 1 AS one WHERE false",
+        "SELECT value FROM readings",
+        "SELECT ts, value FROM readings LIMIT 1",
+        "SELECT ts, 'nan'::DOUBLE AS value FROM readings",
+        *as_extended(
+            "SELECT ts, device FROM readings",
+            "SELECT 'infinity'::TIMESTAMP AS ts, value FROM readings",
+            "SELECT DATE '2024-01-01' AS day, 1 AS one WHERE false",
+        ),
     ],
-)  # fmt: skip
+)
 def test_query_without_a_time_series_returns_no_chart(page: TestClient, sql: str) -> None:
     assert post_query(page, sql).json()["chart"]["plots"] == []
 

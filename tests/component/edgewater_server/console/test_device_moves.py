@@ -18,6 +18,7 @@ from lake.commits import open_commits
 from lake.devices.registry import read_registry, update_registry
 from lake.devices.selector import Selector
 from lake.tables.schema import READINGS
+from tests.support.cases import as_extended
 
 WORDS = "three unrelated words"
 AT = datetime(2024, 1, 1, tzinfo=UTC)
@@ -153,7 +154,7 @@ def test_selector_is_free_without_a_lake_only_if_the_stack_has_never_run(tmp_pat
     assert "it is unknown which devices elm would gain" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("command", ["limit", "password"])
+@pytest.mark.parametrize("command", ["limit", *as_extended("password")])
 @pytest.mark.parametrize(("selector", "warns"), [("site=oka", True), ("site=oak", False), ("all", False)])
 def test_limit_without_a_device_is_stored_with_a_warning(directory, capsys, monkeypatch, command, selector, warns):
     monkeypatch.setattr("sys.stdin", io.StringIO(WORDS))

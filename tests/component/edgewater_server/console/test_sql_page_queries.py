@@ -15,6 +15,7 @@ from edgewater_server.console.monitoring.status_poller import StatusPoller
 from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 
 PARAMETERS = "SELECT epoch($from), epoch($TO), epoch($step), array_to_string($devices, ' ')"
@@ -79,7 +80,9 @@ def test_selection_without_devices_is_explained(page):
     assert "No device belongs to the site" in ask(page, PARAMETERS, site="south")["note"]
 
 
-@pytest.mark.parametrize("ending", ["", ";", "; /* done */", "; -- it's fine", " -- a; b\n;;\n", "; /* a /* ; */ ' */"])
+@pytest.mark.parametrize(
+    "ending", [";", "; -- it's fine", "; /* a /* ; */ ' */", *as_extended("", "; /* done */", " -- a; b\n;;\n")]
+)
 def test_sorted_query_loses_only_the_semicolons_at_its_end(page, ending):
     answer = ask(page, f"SELECT 'ä; --' AS text, range FROM range(200){ending}", sort="desc:2")
     assert answer["rows"][0] == ["ä; --", "199"]
@@ -120,7 +123,9 @@ def test_chart_has_a_line_for_each_numeric_key_and_draws_other_whole_numbers(pag
     assert {plot["name"]: [line["name"] for line in plot["lines"]] for plot in plots} == expected
 
 
-@pytest.mark.parametrize(("typed", "meant"), [("wdie", "wide"), ("lastest", "latest"), ("dubled", "doubled")])
+@pytest.mark.parametrize(
+    ("typed", "meant"), [("wdie", "wide"), ("dubled", "doubled"), *as_extended(("lastest", "latest"))]
+)
 def test_unknown_table_gets_the_views_in_its_hint_and_no_internal_tables(page, typed, meant):
     error = ask(page, f"FROM {typed}")["error"]
     assert f"did you mean {meant}?" in error

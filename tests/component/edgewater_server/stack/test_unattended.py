@@ -30,6 +30,7 @@ from edgewater_server.stack.watched_files import Program, Version, read_program
 from edgewater_server.stack_files.previous_run import read_origin
 from stream_jobs.worker.settings import WorkerSettings
 from stream_jobs.worker.stack_start import StackStart
+from tests.support.cases import as_extended
 from tests.support.wait import until
 
 DATA = Path("edgewater-data")
@@ -85,7 +86,13 @@ def save(up: UpCommand, text: str) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["", "# A comment\n", "\0" * 40, GOOD[:-3], "[worker]\n", '[project]\nfiles = ["typo.py"]', LONGER + "[[alarms]]"],
+    [
+        "",
+        GOOD[:-3],
+        '[project]\nfiles = ["typo.py"]',
+        LONGER + "[[alarms]]",
+        *as_extended("# A comment\n", "\0" * 40, "[worker]\n"),
+    ],
 )
 def test_broken_project_boots_from_its_copy_and_deletes_nothing(text: str) -> None:
     FILE.write_text(text)

@@ -22,6 +22,7 @@ from lake.tables.aggregate import partials_from
 from lake.tables.column_docs import describe_column
 from lake.tables.schema import BUILTIN_TABLES
 from lake.tables.staging import PositionUpdate
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 
 
@@ -96,7 +97,13 @@ def test_query_at_reads_an_earlier_snapshot(directory: str, capsys: pytest.Captu
 
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("a.csv", []), ("a.json", []), ("a.jsonl", []), ("a.parquet", []), ("a.txt", []), ("a", ["--format", "csv"])],
+    [
+        ("a.csv", []),
+        ("a.json", []),
+        ("a.parquet", []),
+        ("a", ["--format", "csv"]),
+        *as_extended(("a.jsonl", []), ("a.txt", [])),
+    ],
 )
 def test_output_replaces_the_file_in_the_format_of_its_extension(
     directory: str, tmp_path: Path, name: str, options: list[str]

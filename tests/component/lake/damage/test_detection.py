@@ -20,6 +20,7 @@ from lake.maintenance.background_check import SURVEY_INTERVAL_S
 from lake.maintenance.scheduler import Maintenance
 from lake.repair.repair import repair_lake
 from lake.tables.file_checksums import DamagedFileError
+from tests.support.cases import as_extended
 from tests.support.data.damaged_lake import append_readings, back_up, delete, flip, maintain, select, truncate
 
 
@@ -86,7 +87,7 @@ def test_failing_query_names_the_way_out(lake, damage):
             lake.snapshot().query(f"FROM {view}")
 
 
-@pytest.mark.parametrize("damage", [flip, truncate, delete])
+@pytest.mark.parametrize("damage", [flip, delete, *as_extended(truncate)])
 def test_background_check_names_a_file_across_restarts_until_it_is_repaired(lake, damage):
     path = append_readings(lake, "a")
     damage(path)

@@ -7,6 +7,7 @@ from lake.derived.planner import plan_query
 from lake.derived.sources import describe_table
 from lake.query.engine import open_in_memory_session
 from lake.tables.schema import get_builtin_columns
+from tests.support.cases import extended_except
 
 HOURS = "range(TIMESTAMPTZ '2025-01-01 00:30Z', TIMESTAMPTZ '2025-11-09 00:00Z', INTERVAL 1 HOUR) hours(ts)"
 ARGUMENTS = (
@@ -28,7 +29,16 @@ def plan(time):
     return plan_query("t", query, {}, lambda name: describe_table(name, get_builtin_columns(name)))
 
 
-@pytest.mark.parametrize("argument", ARGUMENTS)
+@pytest.mark.parametrize(
+    "argument",
+    extended_except(
+        ARGUMENTS,
+        "'Europe/Berlin'",
+        "CASE WHEN minute(ts) = 30 AND hour(ts) % 2 = 0 THEN 'Australia/Lord_Howe' ELSE 'Antarctica/Troll' END",
+        "INTERVAL 1 MONTH",
+        "TIMESTAMPTZ '2025-01-31 06:00Z'",
+    ),
+)
 def test_reach_of_a_bucket_covers_all_its_rows(argument) -> None:
     for length in ("8 HOURS", "1 DAY", "7 DAYS", "1 MONTH"):
         time = f"time_bucket(INTERVAL {length}, ts, {argument})"

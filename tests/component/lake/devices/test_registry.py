@@ -15,6 +15,7 @@ from lake.devices.reading_settings import get_counter_restarts, get_reading_kind
 from lake.devices.registry import make_metadata_lookup, read_registry
 from lake.snapshot import unwrap_snapshot
 from lake.views.registry_tables import LIMITS, limits_schema
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 from tests.support.data.minutes import ingest
 from tests.support.data.workbooks import write_workbook
@@ -71,9 +72,7 @@ def test_set_values_appear_in_the_sql_views(place: Path, devices: Callable[..., 
             "'pmup-7' has never sent anything; did you mean pump-7? To register it in advance",
         ),
         (("pump-7", "sight=north"), "there is no sight; did you mean site?"),
-        (("pump-7", "lable.kind=pump"), "there is no lable.kind; did you mean label.kind?"),
         (("pump-7", "temperature.high=hot"), "temperature.high='hot' is not a number"),
-        (("pump-7", "temperature.high=nan"), "temperature.high='nan' is not a number"),
         (("pump-7", "expected=never"), "expected='never' is neither yes nor no"),
         (("pump-7", "energy.kind=meter"), "energy.kind='meter' is neither counter nor state"),
         (
@@ -81,14 +80,18 @@ def test_set_values_appear_in_the_sql_views(place: Path, devices: Callable[..., 
             "energy.restarts='weekly' is neither never (a lifetime total) nor daily",
         ),
         (("pump-7", "energy.restarts=never"), "'energy' is none; check its name, or also set energy.kind=counter"),
-        (("*", "mode.kind=state", "mode.restarts=daily"), "mode.restarts is only for counters"),
-        (("pump-7", "energy.reset=daily"), "there is no energy.reset; did you mean energy.restarts?"),
         (("pump-7", "restarts=never"), "write READING.restarts"),
-        (("*", "mode.colours=RUN:green"), "write mode.colors=RUN:green,JAM:red"),
         (("*", "mode.colors=green"), "is not a state with its colour"),
         (("*", "mode.colors=RUN:lime"), "choose from green, yellow"),
         (("*", "mode.colors=RUN:green,run:red"), "has two colours"),
         (("pump-7", "north"), "write KEY=VALUE"),
+        *as_extended(
+            (("pump-7", "lable.kind=pump"), "there is no lable.kind; did you mean label.kind?"),
+            (("pump-7", "temperature.high=nan"), "temperature.high='nan' is not a number"),
+            (("*", "mode.kind=state", "mode.restarts=daily"), "mode.restarts is only for counters"),
+            (("pump-7", "energy.reset=daily"), "there is no energy.reset; did you mean energy.restarts?"),
+            (("*", "mode.colours=RUN:green"), "write mode.colors=RUN:green,JAM:red"),
+        ),
     ],
 )
 def test_invalid_set_is_rejected_with_a_suggestion(
@@ -240,10 +243,12 @@ class TestSpreadsheets:
         ("column", "cell", "why"),
         [
             ("power.high", "n/a", "devices.csv:3: power.high='n/a' is not a number. Nothing was imported"),
-            ("expected", "maybe", "devices.csv:3: expected='maybe' is neither"),
-            ("power.kind", "meter", "devices.csv:3: power.kind='meter' is neither"),
             ("power.restarts", "never", "devices.csv:3: power.restarts is only for counters"),
             ("kind", "pump", "the column 'kind' is unknown, so nothing was imported; write label.kind"),
+            *as_extended(
+                ("expected", "maybe", "devices.csv:3: expected='maybe' is neither"),
+                ("power.kind", "meter", "devices.csv:3: power.kind='meter' is neither"),
+            ),
         ],
     )
     def test_import_names_the_line_and_column_of_a_refused_cell(self, devices, tmp_path, column, cell, why) -> None:
@@ -387,10 +392,9 @@ def test_export_and_import_leave_inherited_values_with_the_gateway(tmp_path, dev
 @pytest.mark.parametrize(
     ("selector", "expected"),
     [
-        ("site=north", ["gw", "gw~m1"]),
         ("gw~* label.kind=meter", ["gw~m1", "gw~m2"]),
-        ("gw2~m1,gw", ["gw", "gw2~m1"]),
         ("site=south site=nor*", ["gw", "gw~m1", "gw~m2"]),
+        *as_extended(("site=north", ["gw", "gw~m1"]), ("gw2~m1,gw", ["gw", "gw2~m1"])),
     ],
 )
 def test_list_and_set_choose_the_same_devices(place, devices, capsys, selector, expected) -> None:

@@ -20,6 +20,7 @@ from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.watermark import WatermarkTracker
+from tests.support.cases import as_extended
 from tests.support.data.data_files import list_data_files
 from tests.support.data.keyed_steps import TOTALS, Totals, table_of
 from tests.support.data.registered_jobs import HOURLY, build_job
@@ -266,7 +267,7 @@ class TestFutureTimes:
             "b": harness.clock.time_us()
         }
 
-    @pytest.mark.parametrize("behind_days", [30, 40, 20_000])
+    @pytest.mark.parametrize("behind_days", [40, *as_extended(30, 20_000)])
     def test_clock_that_is_behind_lowers_nothing(self, harness, behind_days) -> None:
         jobs = build_job(hourly=HOURLY), Totals().job
         harness.freeze(*jobs)

@@ -37,6 +37,7 @@ from lake.transaction_log.regions import EVERYTHING, Region
 from lake.user_transactions.minute_switch import MinuteSwitch
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.registered_jobs import build_job, query, refresh
 from tests.support.oracle.answers import Answer, describe_difference, to_answer
@@ -412,7 +413,7 @@ def test_jobs_and_settings_can_name_the_view(world: World) -> None:
     assert check_names(snapshot, references) == []
 
 
-@pytest.mark.parametrize("range_rows", [device_ranges.RANGE_ROWS_MAX, 8])
+@pytest.mark.parametrize("range_rows", [8, *as_extended(device_ranges.RANGE_ROWS_MAX)])
 def test_hours_equal_a_recomputation_after_random_operations(
     world: World, seed: int, monkeypatch: pytest.MonkeyPatch, range_rows: int
 ) -> None:

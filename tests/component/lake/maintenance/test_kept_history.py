@@ -11,6 +11,7 @@ from edgewater.cli.main import main
 from lake.commits import Commits, open_commits
 from lake.devices.erasure import erase_device
 from lake.transaction_log.log_state import LakeParameters
+from tests.support.cases import as_extended
 from tests.support.data.data_files import list_data_files
 from tests.support.data.delta_stream import DeltaStream, ReadingsWriter, maintain_later, without_background_publisher
 from tests.support.faults.lake_keeper import ClockAhead
@@ -140,7 +141,7 @@ def test_period_of_an_hour_restores_the_default(writer: ReadingsWriter, tmp_path
     assert list_replaced_files(writer.lake) == set()
 
 
-@pytest.mark.parametrize("period", ["3", "59min", "31d", "1m", "night", ""])
+@pytest.mark.parametrize("period", ["3", "59min", "31d", *as_extended("1m", "night", "")])
 def test_invalid_period_is_refused_and_changes_nothing(
     tmp_path: Path, period: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -21,6 +21,7 @@ from lake.maintenance.scheduler import Maintenance
 from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from stream_jobs.worker.maintenance_thread import IDLE_S_MAX
+from tests.support.cases import as_extended
 from tests.support.data.data_files import list_data_files
 from tests.support.data.lake_log import AT_US
 from tests.support.data.lake_rows import readings
@@ -40,7 +41,9 @@ def here(tmp_path, clock):
         yield opened
 
 
-@pytest.mark.parametrize("series", [1, SERIES_MAX * 9 // 10, SERIES_MAX, SERIES_MAX + 1, SERIES_MAX * 11 // 10, ROWS])
+@pytest.mark.parametrize(
+    "series", [SERIES_MAX, SERIES_MAX + 1, ROWS, *as_extended(1, SERIES_MAX * 9 // 10, SERIES_MAX * 11 // 10)]
+)
 def test_summary_is_computed_exactly_if_it_is_kept(here, monkeypatch, series):
     build_sql = Mock(wraps=summary_writer.build_summary_sql)
     monkeypatch.setattr(summary_writer, "build_summary_sql", build_sql)
@@ -78,7 +81,9 @@ def test_long_merge_stops_early_only_if_one_of_its_files_is_removed(here, clock,
     assert here.snapshot().rows("readings") == 10 * (FILES_MIN - is_overtaken)
 
 
-@pytest.mark.parametrize(("machine_mib", "limit_mib"), [(900, 256), (3000, 256), (4096, 512), (24_000, 3000)])
+@pytest.mark.parametrize(
+    ("machine_mib", "limit_mib"), [(3000, 256), (4096, 512), *as_extended((900, 256), (24_000, 3000))]
+)
 def test_hours_get_more_memory_only_on_a_large_machine(here, monkeypatch, machine_mib, limit_mib):
     for module in ("lake.query.memory_budget", "lake.maintenance.file_replacement"):
         monkeypatch.setattr(f"{module}.read_memory_bytes", lambda: machine_mib * MIB)

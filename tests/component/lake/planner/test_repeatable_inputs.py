@@ -17,6 +17,7 @@ from lake.query.macros.series_macros import SERIES_MACROS
 from lake.query.relations import Relation
 from lake.query.syntax.syntax_tree import name_macro_inputs, walk_syntax_tree
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import as_extended
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 DAY = "since := '2026-01-29 00:00Z', until := '2026-01-30 00:00Z'"
@@ -61,7 +62,9 @@ def generate_events(rng):
     return pa.Table.from_pylist(rows)
 
 
-@pytest.mark.parametrize("call", ["resample", "time_weighted_avg", "time_in_state", "time_weighted_avg linear"])
+@pytest.mark.parametrize(
+    "call", ["resample", "time_in_state", *as_extended("time_weighted_avg", "time_weighted_avg linear")]
+)
 def test_generated_calls_give_the_same_rows_with_and_without_the_second_read(connection, seed, call):
     rng = random.Random(f"{seed} {call}")
     connection.register("events", generate_events(rng))
@@ -93,7 +96,7 @@ def test_periods_from_another_table_each_get_their_last_value(connection, seed):
     assert connection.sql(rewrite(sql)).to_arrow_table() == connection.sql(sql).to_arrow_table()
 
 
-@pytest.mark.parametrize("macro", ["resample", "time_weighted_avg", "time_in_state"])
+@pytest.mark.parametrize("macro", ["resample", *as_extended("time_weighted_avg", "time_in_state")])
 def test_series_that_is_quiet_for_weeks_does_not_make_the_others_sort_them(connection, macro):
     times = [START + timedelta(hours=hour) for hour in range(30 * 24)]
     rows = [{"device": "busy", "name": "a", "ts": ts, "value": 1.0} for ts in times]

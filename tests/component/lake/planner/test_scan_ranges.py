@@ -22,6 +22,7 @@ from lake.query.query_sequence import run_sequence, stream_sequence
 from lake.snapshot import unwrap_snapshot
 from lake.tables.aggregate import partials_from
 from lake.tables.staging import PositionUpdate
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 from tests.support.services.served_console import PASSWORD, serve_console
 
@@ -168,7 +169,7 @@ def test_scan_without_rows_has_its_columns(local):
     assert local.table("null_keys").scan(device="absent").arrow() == sort_at_once(local, "null_keys").slice(0, 0)
 
 
-@pytest.mark.parametrize("table", ["texts", "pictures", "spectra"])
+@pytest.mark.parametrize("table", ["texts", "spectra", *as_extended("pictures")])
 def test_ranges_are_sized_by_the_decoded_values_that_are_selected(local, started, table):
     local.table(table).scan(["ts"])
     assert not started
@@ -218,7 +219,7 @@ def test_cancelled_scan_never_looks_complete(local):
             list(result)
 
 
-@pytest.mark.parametrize("table", ["null_keys", "pictures", "readings", "readings_1m"])
+@pytest.mark.parametrize("table", ["null_keys", "readings", *as_extended("pictures", "readings_1m")])
 def test_console_sorts_in_confined_ranges_with_one_deadline(local, console, started, table):
     assert console.open().table(table).scan().arrow() == sort_at_once(local, table)
 

@@ -18,6 +18,7 @@ from lake.query.errors import QueryCancelledError, QueryTimeoutError, QueryTooLa
 from lake.query.memory_budget import plan_attempts
 from lake.query.turns import large_queries
 from lake.transaction_log.records import Column
+from tests.support.cases import as_extended
 from tests.support.services.query_processes import list_query_processes, start_query_processes
 from tests.support.wait import until
 
@@ -106,7 +107,7 @@ def stream_numbers(*numbers_by_attempt):
     return stream_attempts(plan_attempts(PANEL), start)
 
 
-@pytest.mark.parametrize("ask", [ask_whole, ask_internal, ask_streamed, ask_confined])
+@pytest.mark.parametrize("ask", [ask_whole, ask_confined, *as_extended(ask_internal, ask_streamed)])
 def test_query_gets_the_least_memory_with_which_it_works(ask):
     assert ask(SMALL) == [{"n": 42, "memory": "61.0 MiB"}]
     assert ask(SPILLING) == [{"n": 89_999, "memory": "128.0 MiB"}]

@@ -24,6 +24,7 @@ from lake.query.syntax.sql_parser import parse_sql_to_json
 from lake.snapshot import unwrap_snapshot
 from lake.stores import spill
 from lake.tables.delta_files import read_file_list
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 
 _COUNT = "SELECT count(*) FROM readings"
@@ -77,7 +78,7 @@ def test_queries_on_the_same_tables_and_limits_share_an_instance_across_commits(
 
 
 @pytest.mark.parametrize("is_checked", [False, True])
-@pytest.mark.parametrize("timezone", ["UTC", "Europe/Madrid"])
+@pytest.mark.parametrize("timezone", ["Europe/Madrid", *as_extended("UTC")])
 def test_cached_instance_creates_each_macro_when_it_is_first_named(
     here: lake.Lake, made: list[str], is_checked: bool, timezone: str
 ) -> None:

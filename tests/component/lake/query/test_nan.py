@@ -26,6 +26,7 @@ from lake.snapshot import unwrap_snapshot
 from lake.staging.predicates import parse_predicate
 from lake.staging.row_deletion import plan_deletion
 from lake.tables import parquet_writer
+from tests.support.cases import as_extended
 from tests.support.faults.lake_keeper import run_maintenance
 
 _NAN, _INF = math.nan, math.inf
@@ -141,7 +142,7 @@ def test_results_equal_those_of_native_duckdb_tables(
     assert not wrong
 
 
-@pytest.mark.parametrize("where", ["NOT isnan(d)", "isnan(f)", "d > 9", "f <> 1"])
+@pytest.mark.parametrize("where", ["NOT isnan(d)", "d > 9", *as_extended("isnan(f)", "f <> 1")])
 def test_delete_removes_exactly_the_matching_rows(
     snapshot: lake.Snapshot, plain: duckdb.DuckDBPyConnection, where: str
 ) -> None:

@@ -6,6 +6,7 @@ import pyarrow as pa
 import pytest
 
 import lake
+from tests.support.cases import as_extended
 from tests.support.data.simulated_machines import build_tables
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -43,15 +44,17 @@ def query(opened, sql, parameters=None):
     [
         ("ramp", f"{PERIOD}, max_gap := '3 hours'", 30, 4),
         ("ramp", f"{PERIOD}, fill := 'linear'", 380 / 6, 6),
-        ("ramp", "since := '2026-01-01 02:00Z'", 30, 8),
         ("ramp", "until := '2026-01-01 08:00Z'", 20, 8),
         ("ended", PERIOD, 22, 5),
-        ("ended", f"{PERIOD}, fill := 'linear'", 20, 2),
         ("old", PERIOD, 1, 2),
-        ("old", f"{PERIOD}, max_gap := '1 year'", 1, 6),
         ("away", PERIOD, 50, 3),
-        ("burst", "fill := 'previous'", 3, 2),
         ("burst", "fill := 'linear'", 5.5, 2),
+        *as_extended(
+            ("ramp", "since := '2026-01-01 02:00Z'", 30, 8),
+            ("ended", f"{PERIOD}, fill := 'linear'", 20, 2),
+            ("old", f"{PERIOD}, max_gap := '1 year'", 1, 6),
+            ("burst", "fill := 'previous'", 3, 2),
+        ),
     ],
 )
 def test_mean_covers_the_time_in_which_a_value_is_known(opened, name, options, mean, hours):

@@ -12,6 +12,7 @@ from deltalake import DeltaTable
 import lake
 from lake.tables.data_skipping import PROPERTY
 from lake.tables.delta import COMMITS_BETWEEN_CHECKPOINTS
+from tests.support.cases import as_extended
 
 
 def _rows(**changed: object) -> pa.Table:
@@ -33,13 +34,14 @@ def _remove_list(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("rows", "listed"),
     [
-        (_rows(value=None, state=None), "id,value,state,day"),
         (_rows(value=math.nan), "id,state,day"),
         (_rows(state="x" * 300), "id,value,day"),
-        (_rows(day=5_000_000), "id,value,state,day"),
         (_rows().append_column("added", [[1]]), "id,value,state,day"),
+        *as_extended(
+            (_rows(value=None, state=None), "id,value,state,day"), (_rows(day=5_000_000), "id,value,state,day")
+        ),
     ],
-    ids=["nulls", "nan", "long text", "date beyond 9999", "added column"],
+    ids=["nan", "long text", "added column", "nulls", "date beyond 9999"],
 )
 def test_list_loses_only_the_columns_that_a_new_file_has_no_bounds_for(
     tmp_path: Path, rows: pa.Table, listed: str

@@ -14,6 +14,7 @@ from lake.devices.last_seen import list_seen_devices
 from lake.names.senders import SenderIndex
 from lake.stores import paths
 from lake.tables.staging import PositionUpdate
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 
 
@@ -164,7 +165,7 @@ class TestCleanup:
         assert count(worker.location) == 3 + 4
 
     @pytest.mark.parametrize("clock_ahead_s", [0, 120])
-    @pytest.mark.parametrize("writes_max", [1, 2, 3])
+    @pytest.mark.parametrize("writes_max", [1, 3, *as_extended(2)])
     def test_files_that_appear_during_a_flush_are_kept(
         self, worker: Commits, monkeypatch, writes_max: int, clock_ahead_s: int
     ) -> None:

@@ -14,6 +14,7 @@ from stream_jobs.engine.steps import feeding, rerun
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.rerun import Rerun
 from stream_jobs.jobs.loader import load_job
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import FIRST, StepHarness, catch_up, expire, start_steps, table_of
 
 JOB = """
@@ -213,7 +214,7 @@ def edit_stored_step(world: World, old_scores: str, new_scores: str, days: int =
     [
         ("[day + 0.5 if day in (1, 4) else day]", "2 rows removed, 2 added", [0, 1.5, 2, 3, 4.5, 5]),
         ("[day] * (3 if day == 4 else 1)", "0 rows removed, 2 added", [0, 1, 2, 3, 4, 4, 4, 5]),
-        ("[]", "6 rows removed, 0 added", []),
+        *as_extended(("[]", "6 rows removed, 0 added", [])),
     ],
 )
 def test_stored_step_is_compared_and_replaced_period_by_period(world, capsys, monkeypatch, scores, summary, expected):

@@ -15,6 +15,7 @@ from stream_jobs.jobs.append_buffer import AppendBuffer
 from stream_jobs.jobs.default_job import job as default_job
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.worker.rows.micro_batch import PhaseTimer, process_micro_batch
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import StepHarness, catch_up
 from tests.support.fakes.worker_fakes import ALL_MINE, NOW_US, readings_message, records_of
 
@@ -115,7 +116,7 @@ def test_job_option_finds_the_file_of_a_renamed_job_that_reads_the_lake(project,
         assert (project.count("results"), project.count("dead_letters")) == (2, 0)
 
 
-@pytest.mark.parametrize("config", ["", "--config mappings.toml", "--jobs extra.py"])
+@pytest.mark.parametrize("config", ["", "--jobs extra.py", *as_extended("--config mappings.toml")])
 def test_rows_of_a_mapping_reach_the_stateless_steps_of_the_project(project, config):
     Path("mappings.toml").write_text(MAPPING)
     Path("extra.py").write_text(Path("steps.py").read_text().replace("meter", "extra").replace("results", "extras"))
@@ -163,7 +164,11 @@ def test_mapping_option_discards_whole_partial_and_refused_messages_of_only_that
 
 @pytest.mark.parametrize(
     "payload",
-    [b'{"kwh": 1, "at": "02.01.2026 03:00"}', b'{"kwh": 1}', b'[{"kwh": 1, "at": "2026-01-02T03:00Z"}, {"kwh": 2}]'],
+    [
+        b'{"kwh": 1, "at": "02.01.2026 03:00"}',
+        b'[{"kwh": 1, "at": "2026-01-02T03:00Z"}, {"kwh": 2}]',
+        *as_extended(b'{"kwh": 1}'),
+    ],
 )
 def test_letter_with_an_unreadable_time_stays(project, payload):
     project.reject("mapping meters: no device", payload=payload)

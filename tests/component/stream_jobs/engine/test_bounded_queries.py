@@ -15,6 +15,7 @@ from lake.refresh.replacement import commit_replacements
 from lake.snapshots.progress import Progress
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.table_status import describe_tables
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import FIRST
 from tests.support.data.registered_jobs import build_job, query
 from tests.support.data.retention_harness import DAY, RetentionHarness
@@ -59,7 +60,7 @@ class TestEditedNeighbors:
 
     @pytest.mark.parametrize(
         ("old", "new", "prior"),
-        [("> 4", "> 1", 2), ("> 4", "> 4 AND value <> 7", 6), ("lag(value)", "lag(value, 2)", 6)],
+        [("> 4", "> 1", 2), ("lag(value)", "lag(value, 2)", 6), *as_extended(("> 4", "> 4 AND value <> 7", 6))],
     )
     def test_first_result_after_the_horizon_gets_its_true_neighbor(
         self, frozen: RetentionHarness, old: str, new: str, prior: int
@@ -164,7 +165,7 @@ class TestZones:
 class TestDevices:
     SITES = "SELECT site, ts::DATE AS day, count(*) AS n FROM {rows} JOIN devices USING (device) GROUP BY ALL"
 
-    @pytest.mark.parametrize("rows", ["readings", "wide", "(SELECT device, ts FROM device_readings)"])
+    @pytest.mark.parametrize("rows", ["readings", *as_extended("wide", "(SELECT device, ts FROM device_readings)")])
     def test_new_device_does_not_invalidate_other_results(self, harness: RetentionHarness, rows: str) -> None:
         job = build_job(t=self.SITES.format(rows=rows))
         harness.send_days(98)
@@ -192,7 +193,7 @@ class TestDevices:
             "SELECT ts, n FROM readings JOIN devices USING (device), (SELECT count(*) AS n FROM devices)",
         ],
     )
-    @pytest.mark.parametrize("doors", ["ab", "bcd"])
+    @pytest.mark.parametrize("doors", ["bcd", *as_extended("ab")])
     def test_first_reading_of_a_device_changes_the_results_that_depend_on_it(
         self, harness: RetentionHarness, sql: str, doors: str
     ) -> None:

@@ -23,6 +23,7 @@ from stream_jobs.engine.final_slicing import FinalSlicer
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.jobs.final_definitions import adopt_final, plan_final_table, read_final_status
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import HOURLY, query
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -152,13 +153,15 @@ RECENT = "o.device = r.device AND o.ts BETWEEN r.ts - INTERVAL '1 hour' AND r.ts
 @pytest.mark.parametrize(
     ("tables", "match", "by_row"),
     [
-        ("readings r JOIN orders o USING (device)", match_all, False),
         pytest.param("orders o JOIN main.readings r USING (device)", match_all, False, marks=pytest.mark.extended),
         pytest.param(f"readings r JOIN orders o ON {RECENT}", match_recent, False, marks=pytest.mark.extended),
         (f"orders o JOIN (FROM readings) r ON {RECENT}", match_recent, False),
         (ASOF, match_last, False),
         (ASOF, match_last, True),
-        (f"orders o JOIN readings r ON {RECENT}", match_recent, True),
+        *as_extended(
+            ("readings r JOIN orders o USING (device)", match_all, False),
+            (f"orders o JOIN readings r ON {RECENT}", match_recent, True),
+        ),
     ],
 )
 def test_join_matches_the_oracle_whether_or_not_the_job_was_down(world, tables, match, by_row, seed) -> None:
@@ -232,11 +235,12 @@ def test_backfill_is_cut_into_transactions_oldest_first(world, monkeypatch) -> N
     ("sql", "expected"),
     [
         ("SELECT time_bucket(INTERVAL '1 hour', ts), count(*) FROM readings GROUP BY 1", [(NEW_YEAR, 2)]),
-        ("SELECT value FROM main.readings", [(1.0,), (2.0,)]),
         ("SELECT date_trunc('hour', at_) AS h, sum(v) AS s FROM doubled GROUP BY ALL", [(NEW_YEAR, 6.0)]),
-        ("SELECT total FROM hours WHERE total > 2", [(3.0,)]),
         ("SELECT time_bucket(INTERVAL '1 hour', ts) AS h, sum(t) AS s FROM wide GROUP BY ALL", [(NEW_YEAR, 3.0)]),
         ("SELECT a.value, b.value AS b FROM readings a JOIN readings b USING (device)", [(1, 1), (2, 1), (2, 2)]),
+        *as_extended(
+            ("SELECT value FROM main.readings", [(1.0,), (2.0,)]), ("SELECT total FROM hours WHERE total > 2", [(3.0,)])
+        ),
     ],
 )
 def test_query_is_final_however_it_names_its_stream_and_window(world, sql, expected) -> None:

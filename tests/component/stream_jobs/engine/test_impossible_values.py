@@ -32,6 +32,7 @@ from stream_jobs.hosting.table_watch import TableWatch
 from stream_jobs.jobs.final_definitions import read_final_status
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
 from tests.component.stream_jobs.engine.test_stored_tables import FIRST, HOUR, World
+from tests.support.cases import as_extended
 from tests.support.data.statuses import parse_statuses
 from tests.support.services.postgres_port import serve_postgres
 from tests.support.services.served_console import serve_console
@@ -119,8 +120,8 @@ def test_every_reader_gets_an_error_with_the_device_before_a_refresh(world, tmp_
 
 @pytest.mark.parametrize(
     ("query", "total", "timezone"),
-    [(BILLS, 7000, "Asia/Tokyo"), (MONTHS, 7000, "UTC"), (USAGE, 3, "UTC"), (USAGE, 3, "Asia/Tokyo")],
-    ids=["days in another zone", "months", "lag", "lag in another zone"],
+    [(BILLS, 7000, "Asia/Tokyo"), (USAGE, 3, "UTC"), *as_extended((MONTHS, 7000, "UTC"), (USAGE, 3, "Asia/Tokyo"))],
+    ids=["days in another zone", "lag", "months", "lag in another zone"],
 )
 def test_other_devices_stay_exact_while_the_refresh_fails(world, query, total, timezone):
     break_table(world, query, doubled="SELECT device, start, 2 * total AS total FROM sums")
@@ -145,12 +146,14 @@ def test_other_devices_stay_exact_while_the_refresh_fails(world, query, total, t
 @pytest.mark.parametrize(
     ("sql", "total"),
     [
-        ("SELECT total FROM fleet", 30_000),
         ("SELECT f.total FROM sums s, fleet f WHERE s.device = 'a'", 30_000),
-        ("SELECT (SELECT sum(total) FROM sums) FROM sums WHERE device = 'a'", 30_000),
         ("SELECT sum(total) FROM sums WHERE device = 'a' OR total > 15000", 30_000),
-        ("SELECT b.total FROM sums a, sums b WHERE a.device = 'a' AND b.device = 'b'", 20_000),
         ("SELECT count(b.total) FROM sums a LEFT JOIN sums b USING (device) WHERE b.device IS NULL", 0),
+        *as_extended(
+            ("SELECT total FROM fleet", 30_000),
+            ("SELECT (SELECT sum(total) FROM sums) FROM sums WHERE device = 'a'", 30_000),
+            ("SELECT b.total FROM sums a, sums b WHERE a.device = 'a' AND b.device = 'b'", 20_000),
+        ),
     ],
 )
 def test_condition_on_one_read_takes_no_device_from_another_in_another_zone(world, sql, total):
@@ -229,7 +232,7 @@ def test_table_without_any_good_results_keeps_its_error(world):
         world.lake.snapshot().query(TOTALS)
 
 
-@pytest.mark.parametrize("query", [BILLS, FLEET, USAGE, WIDE], ids=["by device", "fleet", "lag", "wide"])
+@pytest.mark.parametrize("query", [BILLS, WIDE, *as_extended(FLEET, USAGE)], ids=["by device", "wide", "fleet", "lag"])
 def test_advised_command_deletes_only_the_impossible_reading(world, query):
     break_table(world, query)
     last_good = world.read(merged=False)
@@ -370,7 +373,7 @@ def test_failing_rule_has_one_line_with_the_value_and_remedies_that_work(tmp_pat
     assert (status["waiting_for"], sorted(alarm["device"] for alarm in status["open_alarms"])) == ("", devices)
 
 
-@pytest.mark.parametrize("timezone", ["UTC", "Asia/Tokyo"])
+@pytest.mark.parametrize("timezone", ["Asia/Tokyo", *as_extended("UTC")])
 @pytest.mark.parametrize("stored", [True, False], ids=["stored", "view"])
 def test_table_rule_checks_the_other_devices_and_leaves_the_alarm_of_the_failing_one(tmp_path, stored, timezone):
     rule = '[[alarms]]\nname = "hot"\nto = "me"\ntable = "hot"\nends_after = "1d"\n'

@@ -28,6 +28,7 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.hosting.stopped_jobs import StoppedJobWatch
 from stream_jobs.jobs.job import Job
 from stream_jobs.jobs.state_store import SCHEMA
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import catch_up, start_steps
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
@@ -171,11 +172,10 @@ class TestDrop:
         ("table", "reason"),
         [
             ("readings", "Edgewater's own"),
-            ("job_catalog", "Edgewater's own"),
-            ("edgewater_devices", "Edgewater's own"),
             ("sums", "jobs delete plant --data"),
             ("prices", "table costs of job reader reads prices"),
             ("price", "did you mean prices"),
+            *as_extended(("job_catalog", "Edgewater's own"), ("edgewater_devices", "Edgewater's own")),
         ],
     )
     def test_other_tables_are_refused(self, lake: Commits, table: str, reason: str) -> None:

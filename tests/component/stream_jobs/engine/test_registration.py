@@ -16,6 +16,7 @@ from stream_jobs.engine.registration import plan_registration, register_job
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.jobs.final_definitions import plan_final_table
 from stream_jobs.jobs.job import Job
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings
 from tests.support.data.registered_jobs import HOURLY, add_step, build_job, list_kinds, query, refresh
 
@@ -72,12 +73,12 @@ class TestOwnership:
         assert "table sums has rows already" in caplog.text
 
     @pytest.mark.parametrize("keyed", [True, False])
-    @pytest.mark.parametrize("first", ["keyed", "stored"])
+    @pytest.mark.parametrize("first", ["keyed", *as_extended("stored")])
     def test_second_writer_within_a_job_is_refused(self, lake: Commits, first: str, keyed: bool) -> None:
         with pytest.raises(StopError, match="table sums is both"):
             register_job(lake, add_step(DEFINITIONS[first]("plant"), "sums", keyed=keyed))
 
-    @pytest.mark.parametrize("kind", ["view", "stored", "final", "keyed"])
+    @pytest.mark.parametrize("kind", ["view", "stored", "keyed", *as_extended("final")])
     def test_table_with_other_rows_is_refused(self, lake: Commits, kind: str) -> None:
         lake.write({"sums": pa.table({"n": [1]})})
         with pytest.raises(StopError, match=r"has a table sums with rows of its own.*`edgewater lake drop sums`"):
@@ -243,7 +244,7 @@ class TestEdits:
             assert query(lake, "SELECT total FROM sums") == [(total,)]
             assert ("sums" in lake.snapshot().tables) == (kind == "stored")
 
-    @pytest.mark.parametrize("kind", ["final", "keyed", "batch"])
+    @pytest.mark.parametrize("kind", ["final", "keyed", *as_extended("batch")])
     def test_stored_table_starts_afresh_as_another_kind(self, lake: Commits, kind: str) -> None:
         register_job(lake, build_job(sums=HOURLY))
         refresh(lake)

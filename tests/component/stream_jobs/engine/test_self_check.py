@@ -18,6 +18,7 @@ from lake.tables.schema import READINGS
 from stream_jobs.engine import self_check
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import HOURLY, build_job, query
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -109,8 +110,8 @@ def test_self_check_can_be_turned_off(lake) -> None:
     "sql",
     [
         HOURLY.replace("sum", "first"),
-        HOURLY.replace("sum(value)", "arg_max(value, ts)"),
         "SELECT ts, value, lag(value) OVER (PARTITION BY device ORDER BY ts) AS before FROM readings",
+        *as_extended(HOURLY.replace("sum(value)", "arg_max(value, ts)")),
     ],
 )
 def test_order_dependent_query_only_gets_a_warning(lake, sql) -> None:
@@ -127,8 +128,10 @@ def test_order_dependent_query_only_gets_a_warning(lake, sql) -> None:
     "sql",
     [
         HOURLY.replace("sum(value)", "sum(value) AS s, stddev_pop(value) FILTER (isfinite(value))"),
-        "SELECT device, ts, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS step FROM readings",
-        "SELECT ts::DATE AS day, count(*) AS n FROM readings GROUP BY ALL",
+        *as_extended(
+            "SELECT device, ts, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS step FROM readings",
+            "SELECT ts::DATE AS day, count(*) AS n FROM readings GROUP BY ALL",
+        ),
     ],
 )
 def test_right_table_gets_no_finding_while_changes_wait_for_their_refresh(lake, sql, seed, monkeypatch) -> None:

@@ -23,6 +23,7 @@ from lake.tables.schema import READINGS
 from lake.user_transactions.transaction import transact
 from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine, build_refresh_limits
+from tests.support.cases import as_extended
 
 HOURS = "SELECT time_bucket(INTERVAL '1 hour', ts) AS start, sum(value) AS total FROM readings GROUP BY ALL"
 USAGE = "SELECT ts AS start, value - lag(value) OVER (PARTITION BY device ORDER BY ts) AS total FROM readings"
@@ -83,8 +84,10 @@ def world(tmp_path, monkeypatch):
     ("window", "first"),
     [
         ("INTERVAL 1 DAY, r.ts, 'Europe/Berlin'", datetime(2026, 10, 24, tzinfo=UTC)),
-        ("'1 month', ts, 'Europe/Berlin'", datetime(2026, 3, 29, tzinfo=UTC)),
-        ("INTERVAL '8 h', ts, INTERVAL '6 h'", FIRST),
+        *as_extended(
+            ("'1 month', ts, 'Europe/Berlin'", datetime(2026, 3, 29, tzinfo=UTC)),
+            ("INTERVAL '8 h', ts, INTERVAL '6 h'", FIRST),
+        ),
     ],
 )
 def test_delta_table_matches_the_query_despite_late_rows_and_restarts(

@@ -17,6 +17,7 @@ from stream_jobs.engine.self_check import INTERVAL_S, SelfCheck
 from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.table_status import describe_tables
 from stream_jobs.engine.table_zones import describe_other_zones
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import FIRST
 from tests.support.data.registered_jobs import HOURLY, build_job, query
 from tests.support.data.retention_harness import DAY, DAY_S, RetentionHarness
@@ -212,10 +213,9 @@ def test_hourly_rollup_keeps_utc_hours_in_a_local_table(kind):
     "source",
     [
         "readings JOIN devices USING (device) WHERE label.line = 'a'",
-        "device_readings",
-        "readings_all",
         "(SELECT minute AS ts FROM readings_1m WHERE mean > 1)",
         "wide WHERE t > 1",
+        *as_extended("device_readings", "readings_all"),
     ],
 )
 def test_short_windows_get_no_margin(harness, source):

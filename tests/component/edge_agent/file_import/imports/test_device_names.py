@@ -7,6 +7,7 @@ import pytest
 
 from edge_agent.file_import.imports.import_store import ImportStore
 from edgewater.cli.main import main
+from tests.support.cases import as_extended
 from tests.support.data.level_files import write
 from tests.support.fakes.import_harness import MemoryImportHarness
 
@@ -64,9 +65,8 @@ def test_preview_works_with_a_damaged_store(tmp_path: Path, capsys: pytest.Captu
     ("name", "device"),
     [
         ("Kühlraum Süd", "Kuehlraum-Sued"),
-        ("Ku\u0308che", "Kueche"),
-        ("Łazienka été", "Lazienka-ete"),
         ("ой", "ой".encode("idna").decode()),
+        *as_extended(("Ku\u0308che", "Kueche"), ("Łazienka été", "Lazienka-ete")),
     ],
 )
 def test_device_that_is_named_after_a_file_is_readable(tmp_path: Path, name: str, device: str) -> None:

@@ -14,6 +14,7 @@ from edgewater.file_formats.plan import TimePlan
 from edgewater.file_formats.reading import row_source
 from stream_jobs.ingest.mappings.history.mapped_file import open_mapped_file
 from stream_jobs.ingest.mappings.history.recording_times import RecordingTimes
+from tests.support.cases import as_extended
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 CHANGE = datetime(2025, 10, 26, 1, tzinfo=UTC)
@@ -88,7 +89,7 @@ def test_recording_gets_the_true_times_as_a_table_does(harness, layout, tmp_path
     assert table_harness.rows() == harness.rows()
 
 
-@pytest.mark.parametrize("minutes", [HOURS, NIGHT, NIGHT[::-1]])
+@pytest.mark.parametrize("minutes", [NIGHT, *as_extended(HOURS, NIGHT[::-1])])
 def test_readings_that_share_a_topic_are_separate_series(harness, minutes):
     import_recording(harness, [("a", build_item(minute, name)) for minute in minutes for name in "vw"])
     assert_true_times(harness, 2 * len(minutes))
@@ -100,7 +101,7 @@ def test_readings_that_a_field_names_do_not_share_a_clock(harness):
     assert_true_times(harness, len(messages))
 
 
-@pytest.mark.parametrize("size", [1, 2, 5, 12])
+@pytest.mark.parametrize("size", [5, *as_extended(1, 2, 12)])
 def test_series_continue_from_one_message_with_several_items_to_the_next(harness, size):
     parts = [NIGHT[start : start + size] for start in range(0, len(NIGHT), size)]
     import_recording(harness, [("a", [build_item(minute, name) for name in "vw" for minute in part]) for part in parts])
@@ -124,7 +125,7 @@ def read_times(harness, messages, keys=""):
 
 
 @pytest.mark.parametrize("item_order", [1, -1])
-@pytest.mark.parametrize("step", [5, 20, 30, 60])
+@pytest.mark.parametrize("step", [30, *as_extended(5, 20, 60)])
 def test_messages_list_their_items_in_either_direction(harness, step, item_order):
     for size, message_order in itertools.product([2, 3, 4, 5, 7, 12, 14, 19], [1, -1]):
         windows = list_windows(step, size, size)[::message_order] or [range(-240, 240, step)]
@@ -133,7 +134,7 @@ def test_messages_list_their_items_in_either_direction(harness, step, item_order
 
 
 @pytest.mark.parametrize("item_order", [1, -1])
-@pytest.mark.parametrize("step", [5, 20, 30, 60])
+@pytest.mark.parametrize("step", [20, *as_extended(5, 30, 60)])
 def test_messages_that_repeat_earlier_rows_give_them_the_same_times(harness, step, item_order):
     for size, stride in [(2, 1), (4, 1), (4, 3), (15, 2)]:
         windows = list_windows(step, size, stride)
@@ -255,7 +256,7 @@ def test_grown_recording_of_release_06_asks_before_it_moves_rows_and_doubles_non
     assert_true_times(harness, len(grown))
 
 
-@pytest.mark.parametrize("count", [3, 7, 11])
+@pytest.mark.parametrize("count", [7, *as_extended(3, 11)])
 def test_grown_recording_that_release_06_got_right_continues_without_a_question(harness, count):
     import_as_release_06(harness, NIGHT[:count], NIGHT[:count])
     import_recording(harness, build_messages(NIGHT))

@@ -15,6 +15,7 @@ from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
 from stream_jobs.ingest.mappings.definition.config import load_mappings
 from stream_jobs.ingest.mappings.history import messages
 from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
+from tests.support.cases import as_extended
 from tests.support.fakes.import_harness import MemoryImportHarness
 
 AT_S = 1_767_225_600
@@ -55,7 +56,7 @@ FIELDS = [
 
 
 @pytest.mark.parametrize("mapping", [INFLUX, 'format = "influx"\npreset = "telegraf"\n'])
-@pytest.mark.parametrize("kind", ["lines", "gzip", "utf-16", "csv", "pivot"])
+@pytest.mark.parametrize("kind", ["lines", "csv", "pivot", *as_extended("gzip", "utf-16")])
 def test_export_gives_the_rows_of_the_live_messages(harness, kind, mapping, seed, monkeypatch):
     monkeypatch.setattr(messages, "WINDOW_BYTES", 120)
     generator = random.Random(seed)

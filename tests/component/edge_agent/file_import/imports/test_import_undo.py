@@ -20,6 +20,7 @@ from lake.devices.corrections import Correction
 from lake.devices.period_correction import correct_period
 from lake.devices.period_deletion import DevicePeriod, delete_period
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import as_extended
 from tests.support.data.level_files import MINUTE_US, START_US, ask, levels, run, write
 from tests.support.data.registered_jobs import HOURLY, build_job, query, refresh
 from tests.support.fakes.import_harness import ImportHarness, MemoryImportHarness
@@ -79,7 +80,9 @@ def test_again_sends_everything_and_its_undo_leaves_the_first_copy(harness: Impo
     assert levels(harness) == [(1, 1), (2, 2)]
 
 
-@pytest.mark.parametrize("options", [{"timezone": "Europe/Berlin"}, {"device": "tank"}, {"missing": ("2",)}])
+@pytest.mark.parametrize(
+    "options", [{"timezone": "Europe/Berlin"}, *as_extended({"device": "tank"}, {"missing": ("2",)})]
+)
 def test_corrected_option_asks_and_replaces_the_whole_import(
     harness: ImportHarness, tmp_path: Path, options: dict[str, Any]
 ) -> None:

@@ -9,7 +9,7 @@ from edgewater_server.alarms.delivery.delivery_queue import BATCH_DELAY_S, Notif
 from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from edgewater_server.alarms.service import AlarmService
 from tests.component.edgewater_server.alarms.test_late_rows import Site
-from tests.support.cases import extended_except
+from tests.support.cases import as_extended, extended_except
 
 MAIL = 'mail = "shift@plant.example"\n'
 HOOK = 'http = "http://127.0.0.1/"\n'
@@ -85,7 +85,8 @@ def store(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("receiver", "severity"), [(MAIL, "warning"), (MAIL, "critical"), ('chat = "json://127.0.0.1/"\n', "warning")]
+    ("receiver", "severity"),
+    [(MAIL, "warning"), *as_extended((MAIL, "critical"), ('chat = "json://127.0.0.1/"\n', "warning"))],
 )
 def test_flapping_alarm_leaves_a_third_of_the_mails_and_joins_those(store, receiver, severity):
     store.configure(receiver, f'above = 8\nseverity = "{severity}"\n')

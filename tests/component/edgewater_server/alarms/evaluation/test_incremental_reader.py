@@ -13,6 +13,7 @@ from edgewater_server.alarms.exports.exporters import Exporters
 from edgewater_server.alarms.receivers.notification import SENT
 from lake.tables.schema import READINGS
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, SynchronousAlarmService
+from tests.support.cases import as_extended
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 RULE = '[[alarms]]\nname = "deep"\nreading = "depth"\nto = "me"\n'
@@ -73,8 +74,9 @@ def reads(monkeypatch):
     ("settings", "day_s"),
     [
         (DEEP, 86_400),
-        (RULE + 'rises = 5\nwithin = "55m"\n', 3600),
-        ('[home_assistant]\nserver = "mqtt://home.invalid"\n', 86_400),
+        *as_extended(
+            (RULE + 'rises = 5\nwithin = "55m"\n', 3600), ('[home_assistant]\nserver = "mqtt://home.invalid"\n', 86_400)
+        ),
     ],
     ids=["threshold", "change", "home assistant"],
 )

@@ -8,6 +8,7 @@ from stream_jobs.engine.registration import register_job
 from stream_jobs.engine.sql_engine import SqlEngine
 from tests.component.edgewater_server.alarms.exports.test_unsent_rows import EXPORT, list_sent, restart, write
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.support.cases import as_extended
 
 TOTALS = "SELECT time_bucket(INTERVAL 1 HOUR, ts) AS ts, sum(day)::BIGINT AS day FROM made GROUP BY ALL"
 
@@ -23,7 +24,7 @@ def refresh(stack):
     [
         ("SELECT ts, day FROM made WHERE day < 0", [-1, -1], [-1, -1]),
         (TOTALS, [-1], [-1, -2]),
-        ("SELECT ts, day FROM totals WHERE day < 0", [-1], [-1, -2]),
+        *as_extended(("SELECT ts, day FROM totals WHERE day < 0", [-1], [-1, -2])),
     ],
     ids=["filter", "totals", "filter of totals"],
 )

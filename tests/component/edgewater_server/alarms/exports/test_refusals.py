@@ -17,6 +17,7 @@ from edgewater_server.alarms.exports import refusals
 from lake.maintenance.scheduler import Maintenance
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.support.cases import as_extended
 from tests.support.services.receivers import web_server
 
 NOW = datetime.now(UTC)
@@ -89,8 +90,7 @@ def follow(warning, *, discard=False):
     [
         (400, "made", "true", True),
         (422, "made", "true", False),
-        (400, "made", "age IN (SELECT age FROM made)", True),
-        (400, "ages", "true", True),
+        *as_extended((400, "made", "age IN (SELECT age FROM made)", True), (400, "ages", "true", True)),
     ],
 )
 def test_resend_sends_exactly_the_refused_rows_once(tmp_path, erp, status, table, where, is_running, capsys):

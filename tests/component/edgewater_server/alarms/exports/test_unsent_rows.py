@@ -19,6 +19,7 @@ from lake.user_transactions.minute_switch import MinuteSwitch
 from lake.user_transactions.new_lake import open_worker_lake
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup, readings
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import build_job, refresh
 from tests.support.services.receivers import web_server
 
@@ -96,7 +97,7 @@ def test_start_after_compaction_reads_only_the_times_of_new_rows_in_both_tables(
     assert list_sent(stack) == [*range(-9, 0), 1]
 
 
-@pytest.mark.parametrize("time_type", [TIME, pa.date32(), pa.int64()], ids=str)
+@pytest.mark.parametrize("time_type", [TIME, pa.int64(), *as_extended(pa.date32())], ids=str)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (1, 2, 3))])
 def test_late_equal_and_untimed_rows_are_sent_once_across_restarts(tmp_path, monkeypatch, seed, time_type):
     monkeypatch.setattr(result_export, "ROWS_MAX", 3)

@@ -21,6 +21,7 @@ from lake.devices.registry import update_registry
 from lake.names import senders
 from lake.tables.schema import READINGS, READINGS_TEXT
 from tests.component.edgewater_server.alarms.test_service import AlarmSetup
+from tests.support.cases import as_extended
 from tests.support.data.damaged_lake import maintain
 
 WARM = 'reading = "temperature"\nabove = 8\n'
@@ -142,7 +143,7 @@ def test_rule_that_watches_nothing_gets_a_warning_with_a_hint(plant: Commits, tm
     assert coverage.warning.endswith(ending)
 
 
-@pytest.mark.parametrize("condition", [WARM, OWN_LIMIT, WARM + 'site = "East"'])
+@pytest.mark.parametrize("condition", [OWN_LIMIT, *as_extended(WARM, WARM + 'site = "East"')])
 def test_watched_devices_are_those_for_which_the_service_fires(tmp_path: Path, condition: str) -> None:
     stack = AlarmSetup(tmp_path, f'[[alarms]]\nname = "warm"\nto = "me"\n{condition}\n')
     fill_lake(stack.lake)

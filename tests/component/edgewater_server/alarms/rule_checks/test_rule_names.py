@@ -9,6 +9,7 @@ from edgewater.cli.main import main
 from edgewater_server.alarms.rule_checks.rule_watch import RuleWatch
 from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.alarms.test_service import HOT, ME, AlarmSetup
+from tests.support.cases import as_extended
 from tests.support.data.named_rows import readings_named, stream_rows
 
 RULE = '[[alarms]]\nname = "rule"\nto = "me"\n'
@@ -25,13 +26,15 @@ def unmatched(stack: AlarmSetup, watch: RuleWatch) -> list[tuple[str, str]]:
     ("text", "name"),
     [
         (RULE + 'reading = "power"\nabove = 80', "power"),
-        (RULE + 'reading = "power"\nrises = 5\nwithin = "10m"', "power"),
-        (RULE + "sql = \"FROM mean_of('power', '1h')\"", "power"),
         (RULE + 'sql = "SELECT device FROM wide WHERE power > 80"', "power"),
         (RULE + 'sql = "SELECT device FROM door"', "door"),
-        (RULE + 'table = "door"\nends_after = "1d"', "door"),
-        (RESULT + 'table = "door"', "door"),
         (RESULT + 'table = "readings"\nwhere = "name = \'power\'"', "power"),
+        *as_extended(
+            (RULE + 'reading = "power"\nrises = 5\nwithin = "10m"', "power"),
+            (RULE + "sql = \"FROM mean_of('power', '1h')\"", "power"),
+            (RULE + 'table = "door"\nends_after = "1d"', "door"),
+            (RESULT + 'table = "door"', "door"),
+        ),
     ],
 )
 def test_unknown_name_is_a_warning_and_no_problem_until_it_appears(tmp_path: Path, text: str, name: str) -> None:

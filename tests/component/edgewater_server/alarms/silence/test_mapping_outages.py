@@ -16,6 +16,7 @@ from stream_jobs.ingest.mappings.liveness.activity import DeviceActivity
 from stream_jobs.ingest.mappings.service import MappingService
 from stream_jobs.ingest.mappings.settings import MappingSettings
 from tests.property.alarms.world import open_lake
+from tests.support.cases import as_extended
 from tests.support.data.statuses import parse_statuses
 from tests.support.fakes.probe_plant import MINUTE, Plant
 
@@ -127,11 +128,10 @@ def plant() -> Iterator[MappedPlant]:
 @pytest.mark.parametrize(
     ("rule", "fault", "unheard", "dead"),
     [
-        (SILENT, "token", "http", "kafka"),
         (SILENT, "cluster", "kafka", "http"),
-        (SILENT, "topic", "kafka", "mqtt"),
         (SILENT, "broker", "mqtt", "http"),
         (MINUTE, "token", "http", "mqtt"),
+        *as_extended((SILENT, "token", "http", "kafka"), (SILENT, "topic", "kafka", "mqtt")),
     ],
 )
 def test_outage_suspends_only_the_timeouts_of_its_own_devices(plant, rule, fault, unheard, dead):
@@ -209,7 +209,7 @@ def test_device_waits_for_its_mapping_under_the_new_name(plant):
     assert text.startswith("No data arrives through mapping telegraf, because ")
 
 
-@pytest.mark.parametrize("rule", [SILENT, MINUTE], ids=["device", "reading"])
+@pytest.mark.parametrize("rule", [SILENT, *as_extended(MINUTE)], ids=["device", "reading"])
 @pytest.mark.parametrize("after", [STANDBY, OWNER | {"mapping": "renamed"}], ids=["handover", "rename"])
 def test_timeouts_begin_again_when_an_outage_ends_without_a_report_from_an_owner(plant, rule, after):
     plant.set_rule(rule)

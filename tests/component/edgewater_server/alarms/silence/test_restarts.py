@@ -6,6 +6,7 @@ import pytest
 
 from stream_jobs.presence.tracker import PresenceTracker
 from tests.property.alarms.world import open_lake
+from tests.support.cases import as_extended
 from tests.support.fakes.probe_plant import Plant
 
 HOUR_S = 3600
@@ -38,7 +39,7 @@ def list_blamed_after(plant, hours, senders, step_h=None):
     return {row["device"] for row in plant.list_alarms()}
 
 
-@pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
+@pytest.mark.parametrize("is_clean", [False, *as_extended(True)], ids=["killed", "stopped"])
 @pytest.mark.parametrize("rule", [DEVICE, READING], ids=["device", "reading"])
 def test_dead_hourly_sensor_is_reported_after_26_hours_of_listening(plant, rule, is_clean):
     plant.set_rule(rule)

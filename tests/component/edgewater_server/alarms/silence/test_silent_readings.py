@@ -11,6 +11,7 @@ from edgewater.protocol.names import get_gateway
 from edgewater_server.alarms.silence import last_values
 from edgewater_server.alarms.silence.silent_readings import replay_silent_reading
 from tests.property.alarms.world import open_lake
+from tests.support.cases import as_extended
 from tests.support.fakes.ingest_status import build_ingest_status
 from tests.support.fakes.probe_plant import MINUTE, NOTHING, START, Plant
 
@@ -67,7 +68,7 @@ def test_metered_device_has_its_send_interval_in_addition(plant: Plant) -> None:
 
 @pytest.mark.parametrize(
     "status",
-    [{"partitions": {0: {"offset": 0, "end": 9}}}, {"workers_age_s": math.inf}, {"workers_age_s": 200.0}],
+    [{"partitions": {0: {"offset": 0, "end": 9}}}, {"workers_age_s": math.inf}, *as_extended({"workers_age_s": 200.0})],
     ids=["lagging", "dead", "hanging"],
 )
 def test_worker_that_is_behind_raises_nothing_and_hides_nothing(plant: Plant, status: dict[str, Any]) -> None:

@@ -14,6 +14,7 @@ from lake.devices.registry import update_registry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.aggregate import partials_from
 from tests.component.edgewater_server.console.dashboards.test_panels import NOW, START_S, get_devices, query
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings, receive_on_time
 
 CHART = {"kind": "chart", "readings": ["temperature"]}
@@ -84,10 +85,12 @@ def test_of_too_many_values_out_of_limits_the_farthest_are_shown_in_the_order_of
     ("selector", "devices", "alarms"),
     [
         ("fridge-1[67]", ["fridge-16", "fridge-17"], [2, 1]),
-        ("fridge-02,fridge-16", ["fridge-02", "fridge-16"], [1]),
         ("site=north", ["gw", "gw~a"], [6, 5]),
-        ("label.kind=freezer", ["fridge-01", "gw", "gw~a", "gw~b"], [5]),
         ("gw~* label.kind=freezer site=n*", ["gw~a", "gw~b"], [5]),
+        *as_extended(
+            ("fridge-02,fridge-16", ["fridge-02", "fridge-16"], [1]),
+            ("label.kind=freezer", ["fridge-01", "gw", "gw~a", "gw~b"], [5]),
+        ),
     ],
 )
 def test_selector_of_the_dashboard_or_of_a_panel_chooses_its_devices(snapshot, selector, devices, alarms) -> None:

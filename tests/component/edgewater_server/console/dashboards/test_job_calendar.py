@@ -19,6 +19,7 @@ from edgewater_server.console.dashboards.view import parse_view
 from lake.commits import open_commits
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import add_step, build_job, refresh
 from tests.support.wait import DEADLINE_S
 
@@ -73,10 +74,9 @@ def list_midnights(zone: str, days: dict[int, int]) -> dict[float, int]:
     ("stream", "zone"),
     [
         ("months", "America/Chicago"),
-        ("copied_months", "America/Chicago"),
         ("clock_months", "America/Chicago"),
         ("vienna_months", "UTC"),
-        ("vienna_months", "Europe/Vienna"),
+        *as_extended(("copied_months", "America/Chicago"), ("vienna_months", "Europe/Vienna")),
     ],
 )
 def test_last_month_has_one_bar_with_the_row_of_that_month(snapshot: InternalSnapshot, stream: str, zone: str) -> None:
@@ -86,7 +86,8 @@ def test_last_month_has_one_bar_with_the_row_of_that_month(snapshot: InternalSna
 
 
 @pytest.mark.parametrize(
-    ("stream", "zone"), [("days", "America/Chicago"), ("days", "Pacific/Auckland"), ("dates", "America/Chicago")]
+    ("stream", "zone"),
+    [("days", "Pacific/Auckland"), ("dates", "America/Chicago"), *as_extended(("days", "America/Chicago"))],
 )
 def test_row_of_a_day_is_in_the_bar_of_its_date(snapshot: InternalSnapshot, stream: str, zone: str) -> None:
     (counter,) = query_chart(snapshot, stream, zone)["counters"]

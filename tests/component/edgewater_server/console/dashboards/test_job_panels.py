@@ -24,6 +24,7 @@ from lake.planner import time_filters
 from lake.snapshots import snapshot_read
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from stream_jobs.engine.registration import register_job
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import add_step, build_job, refresh
 from tests.support.wait import DEADLINE_S
 
@@ -107,9 +108,8 @@ def test_total_and_bars_sum_the_rows_of_the_local_month_and_days(snapshot: Inter
     ("opens_on", "start_s", "end_s"),
     [
         ("last_month", OCTOBER_S, NOVEMBER_S),
-        ("this_month", NOVEMBER_S, DECEMBER_S),
-        ("yesterday", NOVEMBER_S - 86_400, NOVEMBER_S),
         ("today", NOVEMBER_S, NOVEMBER_S + 86_400),
+        *as_extended(("this_month", NOVEMBER_S, DECEMBER_S), ("yesterday", NOVEMBER_S - 86_400, NOVEMBER_S)),
     ],
 )
 def test_hourly_bars_are_the_rows_of_a_calendar_range(

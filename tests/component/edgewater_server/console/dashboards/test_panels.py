@@ -26,6 +26,7 @@ from lake.devices.erasure import erase_device
 from lake.devices.registry import update_registry
 from lake.snapshots.internal_snapshot import InternalSnapshot
 from lake.tables.aggregate import partials_from
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import START_US, readings, receive_on_time
 from tests.support.wait import DEADLINE_S
 
@@ -264,7 +265,9 @@ def test_values_that_json_lacks_are_null_and_a_users_table_named_latest_is_ignor
     json.dumps(data, allow_nan=False)
 
 
-@pytest.mark.parametrize("timezone", ["Europe/Berlin", "America/Santiago", "Asia/Kathmandu", "Australia/Lord_Howe"])
+@pytest.mark.parametrize(
+    "timezone", ["America/Santiago", *as_extended("Europe/Berlin", "Asia/Kathmandu", "Australia/Lord_Howe")]
+)
 def test_day_buckets_are_the_calendar_days_of_the_zone(lake: Commits, timezone: str) -> None:
     rows = receive_on_time(readings(12_000, device="year", names=["a"], step_us=2_640_000_000))
     lake.write({"readings": rows, "readings_1m": partials_from(rows)})

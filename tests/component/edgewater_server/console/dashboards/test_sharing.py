@@ -26,6 +26,7 @@ from lake.commits import open_commits
 from lake.devices.registry import update_registry
 from tests.component.edgewater_server.console.dashboards.test_reading_kinds import START_S, by_device, make_rows, write
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
+from tests.support.cases import as_extended
 from tests.support.wait import DEADLINE_S
 
 NOON = datetime(2024, 3, 15, 12, tzinfo=UTC)
@@ -145,7 +146,7 @@ def test_dashboard_that_is_not_shared_is_unknown_to_customers(page):
     assert get(page, "oak", "dashboard-data", id=private).status_code == 404
 
 
-@pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Calcutta", "America/New_York"])
+@pytest.mark.parametrize("zone", ["Europe/Berlin", *as_extended("Asia/Calcutta", "America/New_York")])
 def test_month_of_energy_is_the_difference_of_the_meter_between_the_viewers_midnights(page, zone):
     days = [(3, day) for day in range(1, 32)] + [(4, 1)]
     midnights = [datetime(2024, *day, tzinfo=ZoneInfo(zone)).timestamp() for day in days]

@@ -19,6 +19,7 @@ from stream_jobs.engine.registration import register_job
 from tests.component.edgewater_server.console.dashboards.test_job_download import read_rows
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS
 from tests.component.edgewater_server.console.dashboards.test_sharing import NOON, get, share
+from tests.support.cases import as_extended
 from tests.support.data.registered_jobs import add_step, build_job
 
 BARELY_WARM = 8.00000000001
@@ -78,15 +79,17 @@ def list_stops(panel):
     ("panel", "order", "stops"),
     [
         (TABLE, "desc:max_temp", [0, 2, 5, 6, 7, 4, 1]),
-        (TABLE, "asc:MAX_TEMP", [7, 6, 5, 2, 0, 4, 1]),
-        (TABLE, "asc:ts", [0, 1, 2, 4, 5, 6, 7]),
         (TABLE, f"asc:{ODD_NAME}", [5, 0, 2, 7, 6, 4, 1]),
-        (TABLE, "desc:level", [0, 2, 5, 1, 7, 6, 4]),
-        (TABLE, "asc:device", [2, 7, 6, 5, 4, 1, 0]),
         (TABLE, "beyond:desc:ts", [7, 5, 0, 6, 4, 2, 1]),
         (OF_VIEW, "beyond:desc:device", [7, 5, 0, 2, 6, 4, 1]),
-        (OF_VIEW, "desc:took", [5, 2, 7, 4, 1, 6, 0]),
-        (OF_VIEW, "desc:small", [0, 2, 6, 5, 7, 4, 1]),
+        *as_extended(
+            (TABLE, "asc:MAX_TEMP", [7, 6, 5, 2, 0, 4, 1]),
+            (TABLE, "asc:ts", [0, 1, 2, 4, 5, 6, 7]),
+            (TABLE, "desc:level", [0, 2, 5, 1, 7, 6, 4]),
+            (TABLE, "asc:device", [2, 7, 6, 5, 4, 1, 0]),
+            (OF_VIEW, "desc:took", [5, 2, 7, 4, 1, 6, 0]),
+            (OF_VIEW, "desc:small", [0, 2, 6, 5, 7, 4, 1]),
+        ),
     ],
 )
 def test_customers_rows_and_their_file_are_sorted_with_empty_cells_last(page, panel, order, stops):
@@ -126,7 +129,7 @@ def test_hidden_column_is_refused_exactly_like_a_missing_one(page, user):
         assert (download.status_code, download.json()["error"]) == (400, error)
 
 
-@pytest.mark.parametrize("order", ["", "max_temp", "down:max_temp", "asc:", "beyond:max_temp"])
+@pytest.mark.parametrize("order", ["max_temp", "down:max_temp", *as_extended("", "asc:", "beyond:max_temp")])
 def test_malformed_order_is_explained(page, order):
     answer = get(page, "oak", "dashboard-data", id=share(page, [TABLE]), **{"sort.0": order})
     assert answer.status_code == 400

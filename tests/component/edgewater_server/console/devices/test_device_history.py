@@ -16,6 +16,7 @@ from lake.maintenance.scheduler import Maintenance
 from lake.tables.aggregate import add_minutes
 from lake.tables.schema import READINGS
 from lake.user_transactions.minute_switch import MinuteSwitch
+from tests.support.cases import as_extended
 
 DAY_S = 86_400
 START_S = int(datetime(2025, 3, 5, tzinfo=UTC).timestamp())
@@ -44,7 +45,7 @@ def maintain(commits):
 
 
 @pytest.mark.parametrize("is_view", [False, True])
-@pytest.mark.parametrize("zone", ["Asia/Kathmandu", "America/St_Johns"])
+@pytest.mark.parametrize("zone", ["Asia/Kathmandu", *as_extended("America/St_Johns")])
 def test_days_take_minutes_only_for_the_hours_that_midnight_divides(commits, seed, zone, is_view):
     times_s = random.Random(seed).sample(range(START_S, START_S + 8 * DAY_S), 2000)
     write(commits, [make_row(at_s, 1.0) for at_s in times_s])

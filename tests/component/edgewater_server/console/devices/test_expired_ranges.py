@@ -21,6 +21,7 @@ from edgewater_server.console.users import ConsoleUsers, set_password
 from edgewater_server.serving import password_files
 from lake.commits import open_commits
 from tests.component.edgewater_server.console.dashboards.test_routes import WORDS, save, sign_in
+from tests.support.cases import as_extended
 
 HOUR_S = 3600
 DAY_S = 86_400
@@ -104,7 +105,11 @@ def check_numbers(rows, first_day, last_day):
 
 @pytest.mark.parametrize(
     ("first_day", "last_day", "periods"),
-    [(7, 1.5, ["hour", "minute", ""]), (2.25, 1.75, ["minute", ""]), (7, 6, ["hour"]), (3.0625, 3, ["minute"])],
+    [
+        (7, 1.5, ["hour", "minute", ""]),
+        (2.25, 1.75, ["minute", ""]),
+        *as_extended((7, 6, ["hour"]), (3.0625, 3, ["minute"])),
+    ],
 )
 def test_download_has_each_number_once_in_the_finest_form_that_is_left(page, first_day, last_day, periods):
     answer = get(page, "download", first_day, last_day)

@@ -17,6 +17,7 @@ from edgewater_server.console.app import ConsoleApp
 from edgewater_server.console.imports import import_api, import_job, uploads
 from edgewater_server.console.imports.uploads import UploadFolders
 from edgewater_server.console.monitoring.status_poller import StatusPoller
+from tests.support.cases import as_extended
 from tests.support.data.level_files import write
 from tests.support.fakes.import_harness import MemoryImportHarness
 from tests.support.fakes.replay_harness import SimulatedKill
@@ -105,7 +106,7 @@ def test_ambiguous_date_format_must_be_answered_before_the_import(page: TestClie
     assert wait_until_idle(page, identifier)["found"]["columns"][0]["lands"] == 1709546400.0
 
 
-@pytest.mark.parametrize("content", [b"", b"\x00\x01\x02", b"hello\n", b"PK\x03\x04broken"])
+@pytest.mark.parametrize("content", [b"\x00\x01\x02", b"PK\x03\x04broken", *as_extended(b"", b"hello\n")])
 def test_file_without_a_table_fails_with_the_command_line_message(page: TestClient, content: bytes) -> None:
     now = wait_until_idle(page, upload_file(page, "-x.csv", content))
     assert now["state"] == "failed"

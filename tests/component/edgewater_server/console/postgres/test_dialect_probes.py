@@ -12,6 +12,7 @@ from edgewater_server.console.postgres.dialect.context import Scope
 from edgewater_server.console.postgres.session_settings import Dialect
 from lake.snapshot import unwrap_snapshot
 from lake.snapshots.internal_snapshot import InternalSnapshot
+from tests.support.cases import as_extended
 
 TAGS = [f"tag{number}" for number in range(5)]
 HALVES = ", ".join(f"{tag} / 2 AS {tag}" for tag in TAGS)
@@ -47,13 +48,15 @@ def test_the_columns_of_one_select_need_one_probe(snapshot: InternalSnapshot, sq
 @pytest.mark.parametrize(
     "sql",
     [
-        "SELECT {} FROM (SELECT NULL AS c99, {})".format(
-            ", ".join(f"coalesce(c{number}, c{number})" for number in (99, *range(len(TYPES)))),
-            ", ".join(f"NULL::{name} AS c{number}" for number, name in enumerate(TYPES)),
-        ),
         "SELECT seq / 2 AS half, half / 2, value / 2 FROM readings",
         "SELECT a.seq / 2, b.value / 2 FROM readings a JOIN readings b USING (device) WHERE a.row / 2 > b.value",
-        "SELECT (SELECT max(a.seq / 2 + tag0 / 2) FROM wide), value / 2 FROM readings a",
+        *as_extended(
+            "SELECT {} FROM (SELECT NULL AS c99, {})".format(
+                ", ".join(f"coalesce(c{number}, c{number})" for number in (99, *range(len(TYPES)))),
+                ", ".join(f"NULL::{name} AS c{number}" for number, name in enumerate(TYPES)),
+            ),
+            "SELECT (SELECT max(a.seq / 2 + tag0 / 2) FROM wide), value / 2 FROM readings a",
+        ),
     ],
 )
 def test_columns_get_the_same_types_together_as_alone(

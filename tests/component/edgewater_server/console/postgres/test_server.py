@@ -27,7 +27,6 @@ ASKED = "R 00000003"
 
 @pytest.fixture
 def port(tmp_path, monkeypatch) -> Iterator[PostgresPort]:
-    monkeypatch.setattr(users, "_SCRYPT_COST", 1)
     monkeypatch.setattr(auth, "FAILURE_DELAY_S", 0)
     monkeypatch.setattr(auth, "FAILURES_MAX", 2)
     monkeypatch.setattr(channel, "CHECK_INTERVAL_S", 0.02)

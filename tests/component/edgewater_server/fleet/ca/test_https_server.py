@@ -24,6 +24,7 @@ from edgewater_server.fleet.ca.local_certificates import CertificateFolders
 from edgewater_server.fleet.ca.server_certificate import CaServerCertificate
 from edgewater_server.fleet.ca.settings import CaSettings
 from edgewater_server.fleet.ca.x509 import generate_key
+from tests.support.cases import as_extended
 from tests.support.fakes.identities import DAY_S, TestedAuthority, request_for
 from tests.support.required import requires
 from tests.support.wait import DEADLINE_S, until
@@ -103,7 +104,7 @@ def test_device_exchanges_a_certificate_from_the_future_unless_it_is_revoked(ben
     assert len(bench.place.authority.store.certificates("stolen")) == 1
 
 
-@pytest.mark.parametrize("days", [365, 20 * 365, -365])
+@pytest.mark.parametrize("days", [365, -365, *as_extended(20 * 365)])
 def test_server_is_accepted_once_its_clock_is_right_again(
     bench: Bench, days: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

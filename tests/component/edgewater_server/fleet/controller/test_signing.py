@@ -6,12 +6,13 @@ from edge_agent.deployments.signatures import decrypt_secrets, verify_state
 from edgewater.errors import RejectError, SettingsError
 from edgewater.protocol.deployments import SIGNER_NAME, SignedState, encode, encode_secrets
 from edgewater_server.fleet.controller.signing import Signer
+from tests.support.cases import as_extended
 from tests.support.data.certificates import Authority
 from tests.support.fakes.controlled_fleet import NAME
 from tests.support.required import requires
 
 
-@pytest.mark.parametrize("length", [0, 100, 200, 30_000])
+@pytest.mark.parametrize("length", [0, 30_000, *as_extended(100, 200)])
 def test_only_the_device_can_decrypt_its_secrets(fleet, length):
     requires("openssl")
     secrets = {"key": "é" + "x" * length}

@@ -32,6 +32,7 @@ from lake.backup import PinnedLake
 from lake.commits import open_commits
 from stream_jobs.ingest.mappings.decoding.device_owners import PresetSender
 from stream_jobs.ingest.mappings.owner_file import OwnerFile, read_owners
+from tests.support.cases import as_extended
 from tests.support.data.backups import (
     COPIES,
     DATA,
@@ -88,7 +89,7 @@ def test_restore_reproduces_rows_databases_and_modes_even_if_the_backup_lost_its
     assert modes == [0o750, 0o700, 0o600, 0o600]
 
 
-@pytest.mark.parametrize("damage", [truncate, flip_bit, Path.unlink, replace_by_link])
+@pytest.mark.parametrize("damage", [flip_bit, replace_by_link, *as_extended(truncate, Path.unlink)])
 def test_verify_and_restore_reject_damage_to_any_file(run: Command, damage: Callable[[Path], None]) -> None:
     backup = back_up(run)
     files = [path for path in backup.rglob("*") if path.is_file()]
@@ -191,7 +192,7 @@ def test_backup_links_an_intact_file_of_the_previous_backup(run: Command) -> Non
     assert find(back_up(run)).samefile(find(back_up(run)))
 
 
-@pytest.mark.parametrize("damage", [truncate, flip_bit, Path.unlink])
+@pytest.mark.parametrize("damage", [flip_bit, *as_extended(truncate, Path.unlink)])
 def test_backup_does_not_inherit_damage(run: Command, damage: Callable[[Path], None]) -> None:
     damage(find(back_up(run)))
     assert "copying it from the lake again" in run("backup", COPIES, "--keep", "1").err
@@ -200,7 +201,7 @@ def test_backup_does_not_inherit_damage(run: Command, damage: Callable[[Path], N
     assert total("new") == SUM
 
 
-@pytest.mark.parametrize("damage", [truncate, flip_bit, Path.unlink])
+@pytest.mark.parametrize("damage", [flip_bit, Path.unlink, *as_extended(truncate)])
 @pytest.mark.parametrize("has_links", [True, False])
 def test_backup_reports_a_damaged_table_file_and_uses_the_previous_copy(
     run: Command, monkeypatch: pytest.MonkeyPatch, damage: Callable[[Path], None], has_links: bool
@@ -247,14 +248,16 @@ def test_backup_fails_if_the_lake_and_the_previous_backup_are_both_damaged(run: 
 @pytest.mark.parametrize(
     ("pattern", "damage"),
     [
-        (f"lake/tables/t/{DATA_FILES}", truncate),
         (f"lake/tables/t/{DATA_FILES}", zero_out),
         (f"lake/tables/t/{DATA_FILES}", Path.unlink),
         ("lake/tables/t/_delta_log/*.json", truncate),
-        ("lake/tables/t/_delta_log/*.json", Path.unlink),
         ("lake/states/*", flip_bit),
         ("ca/ca.sqlite", zero_out),
-        ("ca/ca.sqlite", truncate),
+        *as_extended(
+            (f"lake/tables/t/{DATA_FILES}", truncate),
+            ("lake/tables/t/_delta_log/*.json", Path.unlink),
+            ("ca/ca.sqlite", truncate),
+        ),
     ],
 )
 def test_backup_of_a_damaged_stack_fails_and_leaves_nothing(
@@ -314,12 +317,11 @@ def test_old_backup_restores_with_a_note(run: Command) -> None:
     ("pattern", "damage"),
     [
         (f"lake/tables/readings/{DATA_FILES}", zero_out),
-        (f"lake/tables/readings/{DATA_FILES}", Path.unlink),
         ("lake/tables/readings/_delta_log/*.json", truncate),
         ("lake/transactions/checkpoints/*", Path.unlink),
-        ("lake/lake.json", Path.unlink),
         ("log/catalog.sqlite", Path.unlink),
         ("agent/press/spool.sqlite", truncate),
+        *as_extended((f"lake/tables/readings/{DATA_FILES}", Path.unlink), ("lake/lake.json", Path.unlink)),
     ],
 )
 def test_damaged_old_backup_is_not_restored(run: Command, pattern: str, damage: Callable[[Path], None]) -> None:

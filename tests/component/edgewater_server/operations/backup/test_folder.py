@@ -20,6 +20,7 @@ from edgewater.status.services import UpStatus
 from edgewater.status.status_file import StatusFile
 from edgewater_server.operations.backup.folder import StackIdentity, working_folder
 from edgewater_server.stack_files.data_directory import DirectoryLock
+from tests.support.cases import as_extended
 from tests.support.data.backups import (
     COPIES,
     DATA,
@@ -123,7 +124,9 @@ def test_keep_leaves_backups_of_a_clone_with_the_same_host_name_and_path(run: Co
 # Places
 
 
-@pytest.mark.parametrize("folder", ["edgewater-data", "edgewater-data/ca", "edgewater-data/backups/nightly", "link"])
+@pytest.mark.parametrize(
+    "folder", ["edgewater-data", "link", *as_extended("edgewater-data/ca", "edgewater-data/backups/nightly")]
+)
 def test_backups_inside_the_stack_do_not_contain_each_other(run: Command, folder: str) -> None:
     expected = set(contents(back_up(run)))
     (DATA / "linked").mkdir()
@@ -139,7 +142,7 @@ def test_backup_refuses_a_folder_that_the_stack_manages(run: Command, folder: st
         back_up(run, folder=DATA / folder)
 
 
-@pytest.mark.parametrize("name", ["link", ".", "../disk"])
+@pytest.mark.parametrize("name", ["link", ".", *as_extended("../disk")])
 def test_restore_fills_an_empty_directory_without_replacing_it(
     run: Command, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

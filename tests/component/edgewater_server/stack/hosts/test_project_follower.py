@@ -38,6 +38,7 @@ from stream_jobs.ingest.mappings.standby.links import MappingLinks
 from stream_jobs.jobs.loader import load_job
 from stream_jobs.lake_probe import LakeProbe
 from stream_jobs.worker.settings import WorkerSettings
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import StepHarness, catch_up, table_of
 
 JOB = """\
@@ -277,7 +278,7 @@ def test_worker_of_a_stale_job_can_neither_commit_nor_expose_rows(site: Site) ->
         ("edgewater.toml", "[worker]", '[project]\ntimezone = "Asia/Tokyo"\n[worker]', "(time zone)", []),
     ],
 )
-@pytest.mark.parametrize("edited", ["first", "b"])
+@pytest.mark.parametrize("edited", ["first", *as_extended("b")])
 def test_difference_is_one_problem_and_breaks_only_its_link(
     site: Site, edited: str, file: str, old: str, new: str, difference: str, links: list[str]
 ) -> None:

@@ -9,6 +9,7 @@ from edgewater import Job
 from edgewater.cli.main import main
 from stream_jobs.engine.steps import step_input, step_share
 from stream_jobs.jobs.work_size import function_time
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import StepHarness, catch_up, read_status
 
 
@@ -47,7 +48,7 @@ def read_counts(harness: StepHarness) -> tuple[int, int] | None:
 
 
 @pytest.mark.parametrize("stored", [False, True])
-@pytest.mark.parametrize("devices", [1, 1000], ids=["one device", "one time"])
+@pytest.mark.parametrize("devices", [1, *as_extended(1000)], ids=["one device", "one time"])
 def test_results_are_stored_after_every_few_seconds_of_work(harness: StepHarness, devices: int, stored: bool) -> None:
     send(harness, devices, range(1000 // devices))
     slow = SlowJob(harness, stored=stored)

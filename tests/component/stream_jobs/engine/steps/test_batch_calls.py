@@ -18,6 +18,7 @@ from stream_jobs.engine.steps.batch_calls import SAMPLE_ROWS
 from stream_jobs.engine.steps.local_runner import LocalRunner, describe_job
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.engine.table_status import describe_tables
+from tests.support.cases import as_extended
 from tests.support.data.keyed_steps import FIRST, catch_up
 
 SCORES = "SELECT score FROM scores ORDER BY device, row_ts"
@@ -184,7 +185,7 @@ def test_result_without_the_time_and_device_of_a_row_makes_a_dead_letter(change,
     assert all(reason in letter.reason for letter in kit.dead_letters)
 
 
-@pytest.mark.parametrize("window", ["time_bucket(INTERVAL '1 hour', ts)", "ts::DATE"])
+@pytest.mark.parametrize("window", ["ts::DATE", *as_extended("time_bucket(INTERVAL '1 hour', ts)")])
 @pytest.mark.parametrize("extra", [{}, {"device": "fleet"}])
 def test_view_without_device_or_ts_has_its_results_replaced(harness, window, extra):
     job = build_job(lambda rows: rows.to_pandas().assign(**extra), "counts")

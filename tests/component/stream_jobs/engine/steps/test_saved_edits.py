@@ -142,9 +142,15 @@ def test_view_that_is_edited_during_a_rerun_applies_to_new_rows(harness: StepHar
     ("old_view", "edit", "expected"),
     [
         pytest.param(PLAIN, {"key": ("device", "name")}, [1, 2, 3], id="key"),
-        pytest.param(TENFOLD, {"stream": "readings"}, [1, 2, 3], id="stream"),
+        pytest.param(TENFOLD, {"stream": "readings"}, [1, 2, 3], id="stream", marks=pytest.mark.extended),
         pytest.param(BUCKETS.format(1), {"view": BUCKETS.format(60)}, [2, 3], id="window"),
-        pytest.param(PLAIN, {"view": "SELECT ts, upper(device) AS device, value FROM readings"}, [1, 2, 3], id="names"),
+        pytest.param(
+            PLAIN,
+            {"view": "SELECT ts, upper(device) AS device, value FROM readings"},
+            [1, 2, 3],
+            id="names",
+            marks=pytest.mark.extended,
+        ),
     ],
 )
 def test_edit_with_a_mistake_waits_and_its_fix_replaces_the_results(

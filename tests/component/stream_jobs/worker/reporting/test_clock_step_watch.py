@@ -11,6 +11,7 @@ from edgewater.errors import RetryError
 from edgewater_server.stack import stack
 from lake.commits import Commits, open_commits
 from stream_jobs.worker.reporting.clock_step_watch import ClockStepWatch
+from tests.support.cases import as_extended
 from tests.support.data.lake_rows import readings
 from tests.support.fakes.board_clocks import BOOTED_US, BoardClocks
 from tests.support.pages import blocks_of
@@ -52,7 +53,7 @@ def list_levels(watch: ClockStepWatch) -> list[str]:
 @pytest.mark.parametrize("is_container", [False, True])
 @pytest.mark.parametrize(
     ("step_s", "words"),
-    [(7200, "2 h 0 min behind from 2026-01-01 02:00 UTC to 2026-01-01 02:10 UTC"), (-121, "2 min ahead")],
+    [(7200, "2 h 0 min behind from 2026-01-01 02:00 UTC to 2026-01-01 02:10 UTC"), *as_extended((-121, "2 min ahead"))],
 )
 def test_step_is_stored_and_is_a_warning_for_a_day(server: Server, is_container: bool, step_s: int, words: str) -> None:
     clocks = BoardClocks(sees_service=not is_container)
