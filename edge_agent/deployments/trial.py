@@ -82,13 +82,6 @@ class Trial(msgspec.Struct, omit_defaults=True):
     def runs_candidate(self) -> bool:
         return self.verdict == "passed" or (not self.verdict and self.fault is None)
 
-    @property
-    def check_after_s(self) -> float:
-        """The longest time until the next `observe()`. Also call it when the connection is made or lost."""
-        elapsed_s = 0.0 if self.window is None else self.window.observed_s - self.window.started_s
-        delay_s = min(300.0, max(1.0, elapsed_s / 3))
-        return min(delay_s, max(0.1, self._length_s - elapsed_s)) if elapsed_s < self._length_s else delay_s
-
     def create_baseline(self) -> Baseline:
         """Return the first baseline of a candidate that has passed."""
         return Baseline(newer=self.after)

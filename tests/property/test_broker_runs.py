@@ -13,6 +13,7 @@ import pytest
 from edgewater_server.brokers.mqtt_broker.acl import AccessControlList, parse_grants
 from edgewater_server.brokers.mqtt_broker.connection import ClientConnection, Credentials
 from edgewater_server.brokers.mqtt_broker.journal import get_number, read_journal, split_message
+from stream_jobs.ingest.mqtt_client.packets import read_arrival_us
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string
 from tests.support.fakes.journaling_broker import connect_mapping, mapping, run_broker, subscribe
 
@@ -123,7 +124,7 @@ async def observe(folder, connect, reads, invalid, sync_before_ack):
             await sender.send(data)
         await settle(broker, panel)
 
-        arrivals_us = [message.read_arrival_us() for message in journaled.messages if not message.retained]
+        arrivals_us = [read_arrival_us(message.properties) for message in journaled.messages if not message.retained]
         assert len(set(arrivals_us)) == len(arrivals_us)
         return {
             "acknowledgements": acknowledgements,

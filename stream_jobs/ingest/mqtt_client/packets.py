@@ -54,10 +54,6 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     retained: bool
     properties: bytes = b""
 
-    def read_arrival_us(self) -> int | None:
-        """Return the Unix time that `encode_arrival()` has put into the properties, if there is one."""
-        return _read_arrival_us(self.properties)
-
     def read_message_id(self) -> tuple[bytes, int] | None:
         """Return the start id and the number of a message from the embedded broker's journal, or None for others."""
         properties = self.properties
@@ -113,11 +109,12 @@ class PublishRun(msgspec.Struct, gc=False):
         )
 
     def read_arrivals_us(self) -> list[int | None]:
-        """Return `Publish.read_arrival_us()` for each message."""
-        return list(map(_read_arrival_us, self.properties))
+        """Return `read_arrival_us()` for each message."""
+        return list(map(read_arrival_us, self.properties))
 
 
-def _read_arrival_us(properties: bytes) -> int | None:
+def read_arrival_us(properties: bytes) -> int | None:
+    """Return the Unix time that `encode_arrival()` has put into the properties, if there is one."""
     digits = properties[_ARRIVAL_START:_ARRIVAL_END]
     return int(digits) if properties.startswith(_ARRIVAL_PREFIX, 1) and digits.isdigit() else None
 

@@ -237,7 +237,7 @@ class Device(OfflineSender):
     @property
     def is_drained(self) -> bool:
         """Whether a bridge has acknowledged everything that the functions have submitted."""
-        is_waiting = self.new or self.sender.spool_writer.unresolved_count or self.sender.intake.held_rows
+        is_waiting = self.new or self.sender.spool_writer.due_at_s is not None or self.sender.intake.held_rows
         return not is_waiting and self.spool.drained
 
     def _connect(self, url: str, deliver: Callable[[ConnectionEvent], None]) -> UplinkConnection:

@@ -353,9 +353,9 @@ class World:
 
     def _unrest(self) -> str:
         held = {device.label: device.spool.batches for device in self.devices if not device.is_drained}
-        waiting = {
-            device.label: len(device.new) + device.sender.spool_writer.unresolved_count for device in self.devices
-        }
+        waiting = [
+            device.label for device in self.devices if device.new or device.sender.spool_writer.due_at_s is not None
+        ]
         chains = self.checks.reference.chains
         lags = {
             number: (

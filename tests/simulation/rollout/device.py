@@ -11,6 +11,7 @@ from edge_agent.deployments.trial import Trial
 from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import RUNNING, TRIAL, DeploymentReport, TrialOptions
 from tests.simulation.rollout.environment import HOUR_S, Conditions, Outages
+from tests.support.trial_times import choose_delay_s
 
 PREVIOUS, CANDIDATE = 6, 7
 _LOAD_S = 1.0
@@ -129,7 +130,7 @@ class Device:
             if self.trial.observe(self._call_until(time_s), connected, time_s):
                 self._save_and_switch(time_s, ran_candidate)
             else:
-                self._schedule(time_s, self.trial.check_after_s)
+                self._schedule(time_s, choose_delay_s(self.trial))
 
     def _schedule(self, now_s: float, delay_s: float) -> None:
         changes_s = [outages.next_change_s(now_s) for outages in (self._power, *self._networks)]

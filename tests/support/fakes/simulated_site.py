@@ -25,6 +25,7 @@ from stream_jobs.engine.sql_engine import SqlEngine
 from stream_jobs.engine.steps.local_runner import LocalRunner
 from stream_jobs.engine.steps.step_engine import StepEngine
 from stream_jobs.hosting.table_watch import TableWatch
+from stream_jobs.ingest.mqtt_client.packets import read_arrival_us
 from stream_jobs.jobs.work_size import function_time
 from tests.support.data.mapped_rows import list_rows, make_decoder
 from tests.support.data.statuses import parse_statuses
@@ -154,7 +155,7 @@ class SimulatedSite:
         while messages := self._connection.messages:
             self._connection.received = b""
             for message in messages:
-                items = self._decoder.decode(message.topic, message.payload, message.read_arrival_us())
+                items = self._decoder.decode(message.topic, message.payload, read_arrival_us(message.properties))
                 for device, *row in list_rows(items):
                     rows_by_device[device].append(row)
             await self._connection.send(b"".join(encode_packet(_PUBACK, m.packet_id.to_bytes(2)) for m in messages))

@@ -11,6 +11,7 @@ from edge_agent.deployments.trial import Trial
 from edge_agent.deployments.trial_rules import binomial_tail
 from edge_agent.functions.supervision.deployed_sources import DeploymentStatus, FunctionCounters
 from edgewater.protocol.deployments import TrialOptions
+from tests.support.trial_times import choose_delay_s
 
 OPTIONS = TrialOptions()
 HOUR = Period({"read": CallCounts(calls=3600, calls_with_rows=3600, rows=3600)}, 3600)
@@ -57,7 +58,7 @@ def drive(trial, candidate, previous=works, *, connected=lambda trial, now_s: Tr
         trial.observe((candidate if ran_candidate else previous)(now_s - switched_s), connected(trial, now_s), now_s)
         if trial.verdict:
             break
-        now_s += trial.check_after_s
+        now_s += choose_delay_s(trial)
         if trial.runs_candidate != ran_candidate:
             switched_s = now_s
         assert now_s < 30 * 86400, "the trial does not end"
