@@ -46,8 +46,8 @@ class RemoteLake(Lake):
 
     def __init__(self, address: ConsoleAddress, timezone: str | None = None) -> None:
         (remote,) = _fetch(address, Open()).to_pylist()
-        # The order is that of `find_timezone()`. A console of 0.9 names no zone.
-        self.timezone = _choose_timezone(timezone, read_project_timezone(None) or remote.get("timezone", "UTC"))
+        # The order is that of `find_timezone()`.
+        self.timezone = _choose_timezone(timezone, read_project_timezone(None) or remote["timezone"])
         self.location = address.url
         self.lake_id = remote["lake_id"]
         self._address = address

@@ -9,8 +9,6 @@ from edgewater.errors import FencedError
 from edgewater.system.clock import Clock
 from lake.stores import paths
 from lake.stores.storage import Storage
-from lake.tables.aggregate import add_minutes
-from lake.tables.minute_view import MINUTES, is_view
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.log_state import LogState, get_columns_by_table
 from lake.transaction_log.records import Column
@@ -88,8 +86,6 @@ class UncommittedAccess:
         if any(is_new_schema(name, rows, schemas) for name, rows in appends.items()):
             return False
         conformed = {name: validate_rows(name, rows, schemas) for name, rows in appends.items()}
-        if MINUTES in tables and not self._coordinator.poll_state(lambda log_state: is_view(log_state.chains)):
-            conformed = dict(add_minutes(conformed))  # Readers of an earlier release would not compute them.
         size = sum(rows.nbytes for rows in conformed.values()) + sum(len(link.state) for link in links)
         if size > UNCOMMITTED_BYTES_MAX:
             return False

@@ -55,8 +55,8 @@ class _FileHeader(msgspec.Struct, frozen=True):
 class _EncodedTables(Mapping[str, pa.Table]):
     """Decodes each table when it is first used. Most readers of a snapshot need one table or none.
 
-    A file that was written while `readings_1m` was a view has no minutes. They are computed here, so that they are
-    read and committed after a switch to the table.
+    A file usually has readings but not their minutes. They are computed here, for whoever reads or commits the stored
+    table `readings_1m`.
     """
 
     def __init__(self, streams: Mapping[str, pa.Buffer]) -> None:

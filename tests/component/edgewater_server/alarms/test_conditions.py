@@ -149,12 +149,6 @@ def test_condition_reaches_every_outlet(stack: ProblemStack, name: str) -> None:
     check_outlets(stack, level, START_S)
 
 
-def test_alert_in_the_shape_of_0_9_reaches_every_outlet(stack: ProblemStack) -> None:
-    notice = {"level": "warning", "is_alert": True, "kind": "damage", "name": "it", "text": MARK}
-    stack.statuses["worker"]["notices"] = [notice]
-    check_outlets(stack, "alert", None)
-
-
 def test_full_disk_reaches_every_outlet(stack: ProblemStack) -> None:
     stack.free_bytes = 10
     check_outlets(stack, "alert", None, "is full")
