@@ -223,11 +223,14 @@ def find_damage(folder: Path, only: Container[str] | None = None) -> Iterator[st
             read_blob(storage, blob)
         except StopError as error:
             yield _strip_advice(error)
-    yield from (finding.evidence for finding in check_tables(storage, get_expected_tables(state)))
+    expected = get_expected_tables(state)
+    yield from (finding.evidence for finding in check_tables(storage, expected))
 
     inspector = LakeInspector(storage, lambda read: read(state))
     data_files = [path for path in inspector.list_parquet_files() if only is None or path in only]
-    for path, problem in inspector.find_damage(path for path in data_files if storage.size(path) is not None).items():
+    existing_files = [path for path in data_files if storage.size(path) is not None]
+    delta_logs = map(paths.delta_log_folder, expected.tables)
+    for path, problem in inspector.find_damage([*delta_logs, *existing_files]).items():
         yield f"{path} {problem}"
 
 

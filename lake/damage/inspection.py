@@ -21,7 +21,7 @@ from lake.transaction_log.file_liveness import list_blobs
 from lake.transaction_log.identity import has_transactions, read_identity
 from lake.transaction_log.log_files import find_missing_record, is_intact, list_log_files
 from lake.transaction_log.log_state import LogState
-from lake.transaction_log.records import Blob, Decision
+from lake.transaction_log.records import Blob
 from lake.views.file_summaries import SUMMARIZED_TABLES
 
 
@@ -148,19 +148,9 @@ class LakeInspector:
         return MISSING
 
     def _check_delta_log(self, table: str) -> str | None:
-        from lake.tables.delta_log_checks import PublishedTable, find_log_problem
+        from lake.damage.table_checks import find_log_problem, get_expected_tables  # Loading deltalake is slow.
 
-        def describe(log_state: LogState) -> PublishedTable | None:
-            version = _get_versions(log_state).get(table)
-            if version is None:
-                return None
-            # A pending commit may have changed the columns.
-            pending = [record.body for record in log_state.pending.values()]
-            is_changing = any(isinstance(body, Decision) and table in body.changes for body in pending)
-            columns = None if is_changing else log_state.tables[table].schema
-            return PublishedTable(version, log_state.published_through, columns, log_state.published_files()[table])
-
-        published = self._read_state(describe)
+        published = self._read_state(get_expected_tables).tables.get(table)
         if published is None:
             return None
         if self._check_log_file(paths.IDENTITY) or (identity := read_identity(self._storage)) is None:

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from edgewater.errors import EdgewaterError, RetryError
+from edgewater.errors import RetryError
 from edgewater.system.clock import Clock
 from edgewater.text.doctor_findings import Finding
 from edgewater.text.plurals import count_of
@@ -34,7 +34,6 @@ from lake.damage.table_checks import (
 from lake.snapshots.time_travel import format_record_time
 from lake.stores import paths as layout
 from lake.stores.storage import LEFTOVER_S, Storage
-from lake.tables.staging import read_blob
 from lake.transaction_log.coordinator import Coordinator
 from lake.transaction_log.deletion_delay import is_deletion_delayed
 from lake.transaction_log.file_liveness import FileClassifier, FileState, list_blobs
@@ -113,13 +112,13 @@ class _LakeChecker:
                     if (finding.subject, finding.evidence) in before
                 ]
         findings += table_problems
-        findings += self._check_job_states()
         self._inspect_files()
+        findings += self._check_job_states()
         findings += [*describe_damage(self.damage, findings)]
         findings += [*self._check_staged_files(), *self._check_temporary_files()]
         counts = {
             "tables": len(expected.tables),
-            "files": sum(len(files) for files in expected.live.values()),
+            "files": sum(len(table.files) for table in expected.tables.values()),
             "transaction": expected.transaction,
         }
         return findings, counts
@@ -214,12 +213,7 @@ class _LakeChecker:
             return "is missing"
         if size != blob.size:
             return f"has {size} bytes, not {blob.size}"
-        if self._deep:
-            try:
-                read_blob(self._storage, blob)
-            except EdgewaterError:
-                return "has the wrong checksum"
-        return None
+        return self.damage.get(blob.path)
 
     def _check_staged_files(self) -> Iterator[Finding]:
         """Report the files of transactions that were aborted, have expired, or have stayed uncommitted for too long."""

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -149,7 +150,7 @@ def test_delta_log_behind_the_published_version_is_found_but_not_repaired(here: 
     (_root(here) / "tables/readings/_delta_log" / f"{1:020d}.json").rename(_root(here) / "saved")
     (_root(here) / "tables/other/_delta_log" / f"{2:020d}.json").unlink()
     found = _found(here)
-    assert found["tables other behind"] == "the Delta log of other ends with version 1, published is 2"
+    assert found["tables other log"] == "the Delta log of other ends with version 1, published is 2"
     assert "tables readings log" in found
     examination = here._commits.examine(patience_s=0, mend=True)
     assert (len(examination.findings), examination.mended) == (len(found), [])
@@ -184,8 +185,12 @@ def test_delta_version_with_a_different_file_list_is_found(here: lake.Lake) -> N
     commit = _root(here) / "tables/other/_delta_log" / f"{2:020d}.json"
     lines = [line for line in commit.read_text().splitlines() if '"add"' not in line]
     commit.write_text("\n".join(lines))
-    evidence = _found(here)["tables other content"]
-    assert "version 2 of other lacks 1 file that the transaction log has" in evidence
+    examination = here._commits.examine(patience_s=0)
+
+    (finding,) = examination.findings
+    problem = examination.damage["tables/other/_delta_log"]  # `lake repair` and `status` show this.
+    assert re.fullmatch(r"lacks 1 file that the transaction log has \(\S+\.parquet\) in version 2", problem)
+    assert (finding.subject, finding.evidence) == ("other log", f"the Delta log of other {problem}")
 
 
 def test_missing_and_truncated_data_files_are_found(here: lake.Lake) -> None:
