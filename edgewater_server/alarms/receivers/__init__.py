@@ -6,9 +6,9 @@ mail.py, chat.py    combine the messages into one text for people
 smtp_client.py      connects to a mail server and logs in
 apprise_log.py      finds out why a chat service has failed
 webhook.py          posts each message
-mqtt.py, kafka.py   publish each message
+mqtt.py, kafka.py   connect to a broker
 row_batch.py        holds many exported rows in one message, and encodes them
-mqtt_rows.py, kafka_rows.py   publish such a batch
+mqtt_rows.py, kafka_rows.py   publish such a batch, and any other message as a batch of one
 kept_connection.py  keeps a producer open between batches
 project_log.py      finds the log for a Kafka receiver without a server
 file.py             appends each message as a line
@@ -35,6 +35,7 @@ __all__ = ["Transport", "deliver"]
 
 Transport = Callable[[Receiver, Sequence[Notification]], Iterator[Outcome]]
 """A function like `deliver`. Each protocol's module has one named `send`."""
+_MODULE_NAMES = {"http": "webhook", "kafka": "kafka_rows", "mqtt": "mqtt_rows"}
 
 
 def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
@@ -44,14 +45,12 @@ def deliver(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Ou
     After UnconfirmedError, the first of them may have arrived, or all of them if they were combined into one text.
     A batch of rows has an answer for each row, and may have pending ones even after its outcome.
     """
-    module_name = "webhook" if receiver.kind == "http" else receiver.kind
+    module = importlib.import_module(f".{_MODULE_NAMES.get(receiver.kind, receiver.kind)}", __name__)
     for is_single, group in itertools.groupby(messages, key=lambda message: message.rows is None):
         if is_single:
-            send: Transport = importlib.import_module(f".{module_name}", __name__).send
-            yield from send(receiver, list(group))
+            yield from module.send(receiver, list(group))
             continue
 
-        send_rows = importlib.import_module(f".{module_name}_rows", __name__).send_rows
         for message in group:
-            send_rows(receiver, message.rows, message.made_at)
+            module.send_rows(receiver, message.rows, message.made_at)
             yield SENT

@@ -1,13 +1,13 @@
-"""Publish a batch of exported rows with QoS 1, as many at once as the broker's Receive Maximum allows.
+"""Publish with QoS 1. Exported rows go as many at once as the broker allows, and a single message is a batch of one.
 
 paho only connects. It makes several system calls and objects for each packet, which would cost four times as much.
 """
 
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from edgewater.errors import StopError
 from edgewater.limits import KIB
@@ -17,9 +17,12 @@ from stream_jobs.ingest.mqtt_client.packets import PacketBuffer, encode_qos1_pub
 from stream_jobs.ingest.mqtt_client.paho_client import parse_puback_reason
 
 from .failures import TIMEOUT_S, UnconfirmedError
-from .mqtt import CONTENT_REFUSALS, PACKET_TOO_LARGE, Connection, connect, describe_refusal
-from .notification import SENT
-from .row_batch import RowBatch
+from .mqtt import Connection, connect
+from .notification import SENT, Notification, Outcome
+from .payloads import build_payload
+
+if TYPE_CHECKING:  # A command that only sends a test message does not need pyarrow.
+    from .row_batch import RowBatch
 
 _IN_FLIGHT_MAX = 500
 _IN_FLIGHT_WITHOUT_VERSION_5 = 20
@@ -27,8 +30,35 @@ _IN_FLIGHT_WITHOUT_VERSION_5 = 20
 _TOPIC_BYTES_MAX = 65_535
 _READ_BYTES = 64 * KIB
 _PUBACK = 0x40
+_PACKET_ID_MAX = 65_535
 _FIRST_FAILURE = 0x80
+_PACKET_TOO_LARGE = 0x95
+_PAYLOAD_INVALID = 0x99
+_CONTENT_REFUSALS = (_PACKET_TOO_LARGE, _PAYLOAD_INVALID)
+"""The reason codes with which a broker refuses one exported row, and not the export."""
 _NO_ANSWER = "the broker did not acknowledge the message"
+
+
+def send(receiver: Receiver, messages: Sequence[Notification]) -> Iterator[Outcome]:
+    """Publish each message after the broker has acknowledged the one before."""
+    with connect(receiver) as connection:
+        publisher = _Publisher(connection)
+        for message in messages:
+            topic = message.topic or format_topic(receiver.places[0], message.fields)
+            # States are retained for later subscribers. Events are not, and a test must not replace the true state.
+            is_state = bool(message.topic or (receiver.over and message.fields["event"] != "try"))
+            packet = publisher.encode(topic, build_payload(receiver, message), retain=is_state)
+            try:
+                ((_, reason),) = publisher.publish([packet])
+            except OSError:
+                raise UnconfirmedError(_NO_ANSWER) from None
+
+            if reason < _FIRST_FAILURE:
+                yield SENT
+            elif message.through is None or reason in _CONTENT_REFUSALS:
+                yield Outcome(_describe_refusal(reason), is_refusal=True)
+            else:
+                raise StopError(_describe_refusal(reason))
 
 
 def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
@@ -42,11 +72,47 @@ def send_rows(receiver: Receiver, batch: RowBatch, made_at: datetime) -> None:
             try:
                 for start in range(0, len(topics), publisher.window):
                     end = start + publisher.window
-                    publisher.publish(topics[start:end], payloads[start:end], answers)
+                    _publish_window(publisher, topics[start:end], payloads[start:end], answers)
                     if batch.is_late():
                         break
             finally:
                 batch.record_answers(answers, topics)
+
+
+def _publish_window(
+    publisher: _Publisher, topics: Sequence[str], payloads: Sequence[bytes], answers: list[str | None]
+) -> None:
+    """Publish rows at once. Append their answers to `answers`, with None for those that have failed."""
+    first = len(answers)
+    answers += [None] * len(topics)
+    packets = []
+    numbers = {}
+    for number, (topic, payload) in enumerate(zip(topics, payloads, strict=True), first):
+        try:
+            packet_id, data = packet = publisher.encode(topic, payload)
+        except ValueError:
+            answers[number] = "the row makes the topic empty or too long"
+            continue
+
+        if len(data) > publisher.packet_bytes_max:  # The broker would close the connection.
+            answers[number] = _describe_refusal(_PACKET_TOO_LARGE)
+        else:
+            packets.append(packet)
+            numbers[packet_id] = number
+
+    failure = ""
+    try:
+        for packet_id, reason in publisher.publish(packets):
+            if reason < _FIRST_FAILURE:
+                answers[numbers[packet_id]] = SENT.answer
+            elif reason in _CONTENT_REFUSALS:
+                answers[numbers[packet_id]] = _describe_refusal(reason)
+            else:
+                failure = failure or _describe_refusal(reason)
+    except UnconfirmedError:
+        raise UnconfirmedError(failure or _NO_ANSWER) from None  # A broker may disconnect after a refusal.
+    if failure:
+        raise StopError(failure)
 
 
 class _Publisher:
@@ -54,7 +120,7 @@ class _Publisher:
 
     def __init__(self, connection: Connection) -> None:
         self._is_version_5 = connection.is_version_5
-        self._packet_bytes_max = getattr(connection.properties, "MaximumPacketSize", sys.maxsize)
+        self.packet_bytes_max = getattr(connection.properties, "MaximumPacketSize", sys.maxsize)
         self.window = _IN_FLIGHT_WITHOUT_VERSION_5
         if connection.is_version_5:
             self.window = min(_IN_FLIGHT_MAX, getattr(connection.properties, "ReceiveMaximum", _IN_FLIGHT_MAX))
@@ -62,35 +128,22 @@ class _Publisher:
         self._socket = cast("Any", connection.client.socket())
         self._socket.settimeout(TIMEOUT_S)
         self._received = PacketBuffer(connection.is_version_5)
+        self._last_id = 0
 
-    def publish(self, topics: Sequence[str], payloads: Sequence[bytes], answers: list[str | None]) -> None:
-        """Publish up to `window` rows. Append their answers to `answers`, with None for those that have failed."""
-        # A packet's id is the place of its answer in the chunk, plus one.
-        first_id = len(answers) + 1
-        answers += [None] * len(topics)
-        packets = {}
-        for packet_id, (topic, payload) in enumerate(zip(topics, payloads, strict=True), first_id):
-            name = topic.encode()
-            if not 0 < len(name) <= _TOPIC_BYTES_MAX:
-                answers[packet_id - 1] = "the row makes the topic empty or too long"
-                continue
+    def encode(self, topic: str, payload: bytes, *, retain: bool = False) -> tuple[int, bytes]:
+        """Return the next packet id and its packet. Raise ValueError if the topic is empty or too long."""
+        name = topic.encode()
+        if not 0 < len(name) <= _TOPIC_BYTES_MAX:
+            raise ValueError(f"a topic of {len(name)} bytes")
 
-            packet = encode_qos1_publish(name, payload, packet_id, version_5=self._is_version_5)
-            if len(packet) > self._packet_bytes_max:  # The broker would close the connection.
-                answers[packet_id - 1] = _describe_reason(PACKET_TOO_LARGE)
-            else:
-                packets[packet_id] = packet
+        self._last_id = packet_id = self._last_id % _PACKET_ID_MAX + 1
+        return packet_id, encode_qos1_publish(name, payload, packet_id, version_5=self._is_version_5, retain=retain)
 
-        self._send(b"".join(packets.values()))
-        self._read_answers(set(packets), answers)
+    def publish(self, packets: Sequence[tuple[int, bytes]]) -> Iterator[tuple[int, int]]:
+        """Send up to `window` results of `encode()`, and yield the packet id and the reason code of each PUBACK."""
+        self._send(b"".join(data for _, data in packets))
 
-    def _send(self, data: bytes) -> None:
-        # The timeout of `sendall()` is for all of the data, which a slow link may not carry in that time.
-        for start in range(0, len(data), _READ_BYTES):
-            self._socket.sendall(data[start : start + _READ_BYTES])
-
-    def _read_answers(self, unanswered: set[int], answers: list[str | None]) -> None:
-        failure = ""
+        unanswered = {packet_id for packet_id, _ in packets}
         while unanswered:
             packet = self._received.next_packet()
             if packet is None:
@@ -100,17 +153,14 @@ class _Publisher:
                 if packet_id not in unanswered:
                     raise StopError("the broker has acknowledged a message that was not sent")
                 unanswered.remove(packet_id)
-
-                if reason < _FIRST_FAILURE:
-                    answers[packet_id - 1] = SENT.answer
-                elif reason in CONTENT_REFUSALS:
-                    answers[packet_id - 1] = _describe_reason(reason)
-                else:
-                    failure = failure or _describe_reason(reason)
+                yield packet_id, reason
             else:
-                raise UnconfirmedError(failure or _NO_ANSWER)  # Without a subscription, this is a DISCONNECT.
-        if failure:
-            raise StopError(failure)
+                raise UnconfirmedError(_NO_ANSWER)  # Without a subscription, this is a DISCONNECT.
+
+    def _send(self, data: bytes) -> None:
+        # The timeout of `sendall()` is for all of the data, which a slow link may not carry in that time.
+        for start in range(0, len(data), _READ_BYTES):
+            self._socket.sendall(data[start : start + _READ_BYTES])
 
     def _receive(self) -> None:
         if sys.platform == "linux":
@@ -134,5 +184,5 @@ def _parse_puback(packet: bytes) -> tuple[int, int]:
     return packet[start] << 8 | packet[start + 1], reason
 
 
-def _describe_reason(code: int) -> str:
-    return describe_refusal(parse_puback_reason(code))
+def _describe_refusal(code: int) -> str:
+    return f"the broker refuses the message: {parse_puback_reason(code)}"

@@ -133,11 +133,13 @@ def encode_qos0_publish(topic: str, payload: bytes, *, version_5: bool) -> bytes
     return _encode_header(_PUBLISH, len(body)) + body
 
 
-def encode_qos1_publish(topic: bytes, payload: bytes, packet_id: int, *, version_5: bool) -> bytes:
-    """Return the same packet with QoS 1."""
+def encode_qos1_publish(
+    topic: bytes, payload: bytes, packet_id: int, *, version_5: bool, retain: bool = False
+) -> bytes:
+    """Return a PUBLISH packet with QoS 1 and no properties."""
     properties = b"\0" if version_5 else b""
     body = len(topic).to_bytes(2) + topic + packet_id.to_bytes(2) + properties + payload
-    return _encode_header(_PUBLISH | _QOS_1, len(body)) + body
+    return _encode_header(_PUBLISH | _QOS_1 | (_RETAINED if retain else 0), len(body)) + body
 
 
 @functools.lru_cache(maxsize=1024)

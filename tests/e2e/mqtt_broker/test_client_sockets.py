@@ -11,8 +11,9 @@ from edge_agent.settings import AgentSettings
 from edge_agent.uplink.mqtt_connection import Connected, Disconnected, UplinkConnection
 from edgewater.system.clock import SystemClock
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.receivers import mqtt
+from edgewater_server.alarms.receivers.notification import SENT
 from tests.support.data.spooled import batch
+from tests.support.services.receivers import message, send
 from tests.support.wait import DEADLINE_S, until
 
 
@@ -27,8 +28,7 @@ def connect_as_agent(url):
 
 
 def connect_as_receiver(url):
-    with mqtt.connect(Receiver("lamp", "mqtt", ("lamp",), server=url)) as connection:
-        connection.publish("lamp", b"on", retain=False)
+    assert send(Receiver("lamp", "mqtt", ("lamp",), server=url), message()) == [SENT]
 
 
 @pytest.mark.parametrize("connect", [connect_as_agent, connect_as_receiver])

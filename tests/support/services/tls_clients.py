@@ -24,7 +24,7 @@ from edge_agent.install.doctor_probes import _probe_broker
 from edge_agent.settings import AgentSettings
 from edgewater_server.alarms.definition.addresses import parse_web_address
 from edgewater_server.alarms.definition.config_types import Receiver
-from edgewater_server.alarms.receivers import kafka, mqtt, smtp_client, webhook
+from edgewater_server.alarms.receivers import kafka, mqtt_rows, smtp_client, webhook
 from edgewater_server.alarms.receivers.failures import describe_delivery_error
 from edgewater_server.fleet.controller.client import ControllerClient
 from edgewater_server.fleet.gateway.client import create_connection
@@ -156,7 +156,7 @@ def _make_receiver(**fields: Any) -> Receiver:
 
 
 def _notify_mqtt(address: str, identity: Path) -> None:
-    list(mqtt.send(_make_receiver(server=f"mqtts://{address}", identity=str(identity)), []))
+    list(mqtt_rows.send(_make_receiver(server=f"mqtts://{address}", identity=str(identity)), []))
 
 
 def _notify_kafka(address: str, identity: Path) -> None:

@@ -22,7 +22,7 @@ from edgewater_server.alarms.definition.config import AlarmConfig
 from edgewater_server.alarms.definition.message_fields import format_topic
 from edgewater_server.alarms.delivery import retries
 from edgewater_server.alarms.evaluation.timeline import Timeline
-from edgewater_server.alarms.receivers import mqtt
+from edgewater_server.alarms.receivers import mqtt_rows
 from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from edgewater_server.alarms.receivers.payloads import build_payload
 from edgewater_server.alarms.saved_state import mark_restored
@@ -408,7 +408,7 @@ def store(messages):
                 came.append((format_topic(receiver.places[0], one.fields), one.fields["event"]))
                 yield SENT
 
-        monkeypatch.setattr(mqtt, "send", published)
+        monkeypatch.setattr(mqtt_rows, "send", published)
         lamp = '[to.me]\nmqtt = "lamps/{device}"\nserver = "mqtt://127.0.0.1"\ntext = "ON"\nover = "OFF"'
         process = self.hot(stack, HOT.replace("too hot", "hotter").replace("80", "90").replace("75", "85") + lamp)
         process.run_once()
@@ -430,7 +430,7 @@ def store(messages):
                 commands.append(build_payload(receiver, one))
                 yield SENT
 
-        monkeypatch.setattr(mqtt, "send", published)
+        monkeypatch.setattr(mqtt_rows, "send", published)
         process = self.hot(stack, '[to.me]\nmqtt = "plug"\nserver = "mqtt://127.0.0.1"\ntext = "ON"\nover = "OFF"')
         process.run_once()
         process.run_once()

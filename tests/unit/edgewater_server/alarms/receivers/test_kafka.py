@@ -6,8 +6,9 @@ from unittest import mock
 import pytest
 
 from edgewater.errors import StopError
-from edgewater_server.alarms.receivers import kafka
+from edgewater_server.alarms.receivers import kafka, kafka_rows
 from edgewater_server.alarms.receivers.failures import UnconfirmedError
+from edgewater_server.alarms.receivers.notification import SENT, Outcome
 from stream_jobs.kafka.client.kafka_python import kafka_errors, translate_error
 from tests.support.services.receivers import load_receiver, message, send
 
@@ -29,15 +30,38 @@ def test_failed_request_is_reported_without_the_advice_about_the_log(monkeypatch
         kafka.connect(RECEIVER)
 
 
+def connect_to_mock(monkeypatch, *results):
+    """Return a producer that answers its records with `results`, where None is a success."""
+    futures = [SimpleNamespace(add_both=lambda report, result=result: report(result)) for result in results]
+    producer = mock.Mock(_accumulator=SimpleNamespace(config={"linger_ms": 0}, _batches={}))
+    producer.partitions_for.return_value = {0}
+    producer.send.side_effect = futures
+    monkeypatch.setattr(kafka_rows, "connect", mock.Mock(return_value=producer))
+    return producer
+
+
 def test_timeout_leaves_a_message_unconfirmed_only_after_it_was_sent(tmp_path, monkeypatch):
     receiver = load_receiver(tmp_path, 'kafka = "alarms"\nserver = "127.0.0.1:9092"')
-    producer = mock.Mock()
-    monkeypatch.setattr(kafka, "connect", lambda _: producer)
+    producer = connect_to_mock(monkeypatch, kafka_errors.KafkaTimeoutError())
 
-    producer.send.return_value.get.side_effect = kafka_errors.KafkaTimeoutError()
     with pytest.raises(UnconfirmedError):
         send(receiver, message())
 
-    producer.send.side_effect = kafka_errors.KafkaTimeoutError()
+    producer.partitions_for.side_effect = kafka_errors.KafkaTimeoutError()
     with pytest.raises(StopError, match="which must exist"):
         send(receiver, message())
+
+
+def test_refused_message_does_not_stop_those_of_other_devices(tmp_path, monkeypatch):
+    receiver = load_receiver(tmp_path, 'kafka = "alarms.{device}"\nserver = "127.0.0.1:9092"')
+    errors = [kafka_errors.MessageSizeTooLargeError(), kafka_errors.TopicAuthorizationFailedError()]
+    connect_to_mock(monkeypatch, *errors, None)
+
+    assert send(receiver, *(message(device=device) for device in "aba")) == [
+        Outcome("too large for the topic alarms.a", is_refusal=True),
+        Outcome(
+            "cannot write to the topic alarms.b, which must exist (TopicAuthorizationFailedError)", is_refusal=True
+        ),
+        SENT,
+    ]
+    assert kafka_rows.connect.call_count == 3  # A producer repeats an error for all further records.
