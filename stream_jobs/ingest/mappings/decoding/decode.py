@@ -30,7 +30,7 @@ import msgspec
 
 from edgewater.errors import DecodeError, RejectError
 from edgewater.protocol.names import key_to_device
-from edgewater.protocol.own_times import OWN_TIME_KEYS, find_own_time
+from edgewater.protocol.own_times import OWN_TIME_KEYS
 from edgewater.protocol.reading_values import looks_like_id
 from edgewater.protocol.streams import READINGS
 from stream_jobs.ingest.mappings.definition.rules import Mapping, MappingRule
@@ -53,16 +53,16 @@ from .json_fast_path import JsonFastPath
 from .line_decoder import DecodedLines, LineDecoder
 from .live_times import (
     MessageTimes,
+    NamedTime,
     TimeFault,
     TimeProblem,
     find_own_time_us,
     is_local,
-    is_unreadable,
     join_time,
     read_named_time,
 )
 from .partial_letters import fits_into_letter
-from .payload_times import DstTime, is_bare_time, parse_time
+from .payload_times import DstTime
 from .payloads import BinaryPayloadError, check_payload_size, decode_text, find_field
 from .reading_collector import READINGS_MAX, LeftOut, ReadingCollector, TopicRoute, describe_too_many_readings
 from .uniform_decoder import UniformDecoder
@@ -160,33 +160,31 @@ class MessageDecoder:
             route = self.routes.get(topic) or self.get_route(topic)
             if route is None:
                 return []  # The mapping skips this topic.
-            check_payload_size(payload, self.payload_bytes_max)
+            if len(payload) > self.payload_bytes_max:  # This saves a call.
+                check_payload_size(payload, self.payload_bytes_max)
 
             if route.fast_path is not None and (result := route.fast_path.read(payload, route.reading)) is not None:
                 rule = route.rule
                 fields, numbers, texts, size, has_time_text = result
                 device = route.device or self.resolve_device(rule, topic, functools.partial(find_field, fields))
-                at_us = None
+                time: NamedTime = None
                 if rule.time:
-                    time = find_field(fields, rule.time)
-                    if rule.ignores_bare_times and is_bare_time(time):
-                        return [DecodedItem(device, received_us, True, numbers, (), size, texts)]
-                    at_us = parse_time(time, rule.timezone, rule.keeps_old_times)
-                    if at_us is None:
-                        if is_unreadable(time, rule):
-                            return self.decode_value(topic, fields, received_us)
-                    elif rule.project_zone and type(time) is str and is_local(time, at_us, received_us, rule):
-                        self.time_problems[TimeFault.LOCAL] = TimeProblem(TimeFault.LOCAL, rule, topic, time)
-                        at_us = parse_time(time, rule.project_zone)
-                elif has_time_text and rule.finds_own_time and (own_time := find_own_time(fields, received_us)):
-                    at_us = own_time.time_us
+                    value = find_field(fields, rule.time) if "." in rule.time else fields.get(rule.time)
+                    time = read_named_time(value, rule, rule.timezone)
+                    if rule.project_zone and type(value) is str and is_local(value, time, received_us, rule):
+                        self.time_problems[TimeFault.LOCAL] = TimeProblem(TimeFault.LOCAL, rule, topic, value)
+                        time = read_named_time(value, rule, rule.project_zone)
+                elif has_time_text and rule.finds_own_time:
+                    time = find_own_time_us(fields, received_us, has_several_samples=False)
 
-                if at_us is None:
+                if time is None:
                     return [DecodedItem(device, received_us, True, numbers, (), size, texts)]
-                if isinstance(at_us, int):
-                    return [DecodedItem(device, at_us, False, numbers, (), size, texts)]
-                time_us = at_us.choose_by_arrival(received_us)
-                return [DecodedItem(device, time_us, False, numbers, (), size, texts, dst_time=at_us)]
+                if type(time) is int:
+                    return [DecodedItem(device, time, False, numbers, (), size, texts)]
+                if type(time) is DstTime:
+                    time_us = time.choose_by_arrival(received_us)
+                    return [DecodedItem(device, time_us, False, numbers, (), size, texts, dst_time=time)]
+                return self.decode_value(topic, fields, received_us)  # It stores and reports the unreadable text.
 
             if self.mapping.format == "influx":
                 return self.lines.decode(topic, payload, received_us, precision)
@@ -513,8 +511,8 @@ class MessageDecoder:
     ) -> tuple[int | DstTime | None, str]:
         """Return the time that the rule names, or None for the time of receipt, and its text if it is unreadable."""
         value = join_time(rule.time_parts, topic, field) if rule.time_parts else field(rule.time)
-        time = read_named_time(value, rule)
-        if time is None and is_unreadable(value, rule):
+        time = read_named_time(value, rule, rule.timezone)
+        if time is TimeFault.UNREADABLE:
             self.time_problems[TimeFault.UNREADABLE] = TimeProblem(TimeFault.UNREADABLE, rule, topic, str(value))
             return None, str(value)
 

@@ -86,7 +86,7 @@ class JsonFastPath:
         """Return None for the general path, or else the object, its numbers and texts, their size in a batch, and
         whether one of OWN_TIME_KEYS has a text.
         """
-        if len(payload) > PAYLOAD_BYTES_MAX or payload[:1] != b"{":
+        if not 0 < len(payload) <= PAYLOAD_BYTES_MAX or payload[0] != _BRACE:
             return None
         try:
             document = _parse_object(payload)

@@ -8,7 +8,7 @@ Guarantees: only the message and its time of receipt decide, so a message that i
 import enum
 import itertools
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from edgewater.errors import RejectError, quote_value
 from edgewater.protocol.own_times import OWN_TIME_KEYS, find_own_time, read_own_time
@@ -35,6 +35,10 @@ _ZONE_DISTANCE_MAX_US = 15 * 3_600_000_000
 class TimeFault(enum.StrEnum):
     LOCAL = "local-time"
     UNREADABLE = "unreadable-time"
+
+
+type NamedTime = int | DstTime | Literal[TimeFault.UNREADABLE] | None
+"""With None, and for a text that is no time, the row gets the time of receipt."""
 
 
 class TimeProblem(NamedTuple):
@@ -96,16 +100,19 @@ class MessageTimes:
         return None
 
 
-def read_named_time(value: object, rule: MappingRule) -> int | DstTime | None:
-    """Return the time in the field that the rule names, or None if the row gets the time of receipt."""
-    if rule.time_format:
-        value = convert_formatted_time(value, rule.time_format)
-    if rule.ignores_bare_times and is_bare_time(value):
+def read_named_time(value: object, rule: MappingRule, timezone: str) -> NamedTime:
+    """Return the time in the field that the rule names. A bare time is read in `timezone`."""
+    time_value = convert_formatted_time(value, rule.time_format) if rule.time_format else value
+    if rule.ignores_bare_times and is_bare_time(time_value):
         return None
-    return parse_time(value, rule.timezone, rule.keeps_old_times)
+
+    time = parse_time(time_value, timezone, rule.keeps_old_times)
+    if time is None and _is_unreadable(value, rule):
+        return TimeFault.UNREADABLE
+    return time
 
 
-def is_local(value: object, utc_us: int | DstTime, received_us: int, rule: MappingRule) -> bool:
+def is_local(value: object, utc_us: NamedTime, received_us: int, rule: MappingRule) -> bool:
     """Return True if `value`, which is `utc_us` if it is read as UTC, shows the project's local time of receipt."""
     if type(utc_us) is not int or not _LOCAL_TOLERANCE_US < abs(utc_us - received_us) < _ZONE_DISTANCE_MAX_US:
         return False
@@ -117,7 +124,7 @@ def is_local(value: object, utc_us: int | DstTime, received_us: int, rule: Mappi
     return local_us is not None and abs(local_us - received_us) <= _LOCAL_TOLERANCE_US
 
 
-def is_unreadable(value: object, rule: MappingRule) -> bool:
+def _is_unreadable(value: object, rule: MappingRule) -> bool:
     """Return True for a text that is no time at all. That of an unset clock is a time, although not a valid one."""
     if type(value) is not str or not value.strip():
         return False
@@ -182,4 +189,4 @@ def _has_doubtful_text(rule: MappingRule, texts: list[Any], parsed: ParsedTimes,
     if rule.project_zone and any(map(is_local, texts, parsed.times_us, received_us, itertools.repeat(rule))):
         return True
     invalid_texts = {texts[index] for index in parsed.invalid_indexes}
-    return any(is_unreadable(text, rule) for text in invalid_texts)
+    return any(_is_unreadable(text, rule) for text in invalid_texts)
