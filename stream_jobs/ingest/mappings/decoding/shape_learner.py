@@ -33,8 +33,9 @@ _FORECAST_BYTES = 200
 _SHAPE_BYTES = 4 * KIB
 _SHAPE_BYTES_PER_PLAN_BYTE = 8
 """Each object in a shape has a class of its own."""
-_MISSES_PER_LESSON = 16
-"""Learning costs more than decoding, so a topic whose shape keeps changing is not learned each time."""
+_LESSON_DISTANCE_MIN = 16
+_LESSON_DISTANCE_MAX = 4096
+"""The misses from one lesson to the next. Learning costs more than decoding, so it backs off while it gives no hit."""
 
 
 class LearnedShape(NamedTuple):
@@ -45,16 +46,34 @@ class LearnedShape(NamedTuple):
 
 
 class Forecast(msgspec.Struct, gc=False):
-    """The shape that a topic has had, and so probably has next. `name` is as in LearnedShape."""
+    """The shape that a topic has had, and so probably has next.
+
+    Attributes:
+        name: As in LearnedShape.
+        elements: The shape of the objects, if the topic has had an array.
+        has_hit: Whether a payload has had the shape since the last miss.
+    """
 
     shape: JsonShape | None = None
     name: str = ""
-    misses: int = 0
+    elements: LearnedShape | None = None
+    has_hit: bool = False
+    lesson_distance: int = 0
+    misses_until_lesson: int = 1
 
     def note_miss(self) -> bool:
         """Count a payload of another shape, and return True if that one should be learned."""
-        self.misses += 1
-        return self.misses % _MISSES_PER_LESSON == 1
+        self.misses_until_lesson -= 1
+        if self.has_hit:
+            self.has_hit = False
+            self.lesson_distance = 0
+            self.misses_until_lesson = min(self.misses_until_lesson, _LESSON_DISTANCE_MIN - 1)
+        if self.misses_until_lesson:
+            return False
+
+        self.lesson_distance = min(max(2 * self.lesson_distance, _LESSON_DISTANCE_MIN), _LESSON_DISTANCE_MAX)
+        self.misses_until_lesson = self.lesson_distance
+        return True
 
 
 def allows_shapes(rule: MappingRule) -> bool:
@@ -65,26 +84,21 @@ def allows_shapes(rule: MappingRule) -> bool:
 
 
 class ShapeLearner:
-    """The shapes of one mapping.
-
-    Attributes:
-        forecasts: By topic, for whole payloads.
-        element_forecasts: By topic, for the objects in an array.
-    """
+    """The shapes of one mapping, and its `forecasts` by topic."""
 
     def __init__(self) -> None:
         self.forecasts: dict[str, Forecast] = {}
-        self.element_forecasts: dict[str, Forecast] = {}
         self._shapes: dict[tuple[int, ShapePlan], JsonShape | None] = {}
         self._converters: dict[int, Callable[[str], ConvertedString]] = {}
-        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._shapes, self.forecasts, self.element_forecasts])
+        self._budget = CacheBudget(CACHED_BYTES_MAX, [self._shapes, self.forecasts])
 
-    def add_forecast(self, forecasts: dict[str, Forecast], topic: str) -> Forecast:
-        """Return a new forecast, which is kept in `forecasts` if there is room."""
-        forecast = Forecast()
-        if self._budget.admit():
-            forecasts[topic] = forecast
-            self._budget.charge(_FORECAST_BYTES + measure_bytes(topic))
+    def add_forecast(self, topic: str) -> Forecast:
+        """Return a new forecast, which is kept if there is room."""
+        if not self._budget.admit():
+            return Forecast(misses_until_lesson=_LESSON_DISTANCE_MAX)  # Otherwise each message would be a lesson.
+
+        forecast = self.forecasts[topic] = Forecast()
+        self._budget.charge(_FORECAST_BYTES + measure_bytes(topic))
         return forecast
 
     def learn(self, route: TopicRoute, payload: bytes) -> LearnedShape | None:

@@ -26,7 +26,7 @@ from .live_times import read_time_columns
 from .ordered_groups import group_in_order
 from .payloads import parse_payload
 from .reading_collector import READINGS_MAX, TopicRoute
-from .shape_learner import Forecast, ShapeLearner, allows_shapes
+from .shape_learner import Forecast, LearnedShape, ShapeLearner, allows_shapes
 
 RUN_MESSAGES_MIN = 8
 """Fewer messages are decoded faster one by one than as columns."""
@@ -98,7 +98,7 @@ class UniformDecoder:
         objects = []
         names = []
         for topic, payload in zip(topics, payloads, strict=True):
-            forecast = forecasts.get(topic) or self._learner.add_forecast(forecasts, topic)
+            forecast = forecasts.get(topic) or self._learner.add_forecast(topic)
             shape = forecast.shape
             try:
                 decoded = None if shape is None else shape.decode(payload)
@@ -106,6 +106,8 @@ class UniformDecoder:
                 decoded = None
             if decoded is None:
                 shape, decoded = self._handle_miss(forecast, topic, payload, needs_general)
+            else:
+                forecast.has_hit = True
             shapes.append(shape)
             objects.append(decoded)
             names.append(forecast.name)
@@ -247,13 +249,12 @@ class UniformDecoder:
         if route is None or id(route.rule) not in self._rule_ids or not _has_independent_elements(route.rule):
             return None
 
-        forecasts = self._learner.element_forecasts
-        forecast = forecasts.get(topic) or self._learner.add_forecast(forecasts, topic)
-        columns = _read_array(forecast.shape, payload)
+        forecast = self._learner.forecasts.get(topic) or self._learner.add_forecast(topic)
+        columns = _read_array(forecast.elements, payload)
         if columns is None:  # Learning costs little beside a whole array.
             self._learn_elements(forecast, route, payload)
-            columns = _read_array(forecast.shape, payload)
-        if columns is None:
+            columns = _read_array(forecast.elements, payload)
+        if columns is None or forecast.elements is None:
             return None
 
         count = columns.length
@@ -262,7 +263,7 @@ class UniformDecoder:
         items = self._to_items(
             route.rule, [topic] * count, [route.device] * count, columns, [received_us] * count, is_one_message=True
         )
-        return None if items is None else items.name_reading([forecast.name])
+        return None if items is None else items.name_reading([forecast.elements.name])
 
     def _learn_elements(self, forecast: Forecast, route: TopicRoute, payload: bytes) -> None:
         try:
@@ -274,8 +275,7 @@ class UniformDecoder:
 
         learned = self._learner.learn(route, first)
         if learned is not None and not learned.shape.has_strings:
-            forecast.shape = learned.shape
-            forecast.name = learned.name
+            forecast.elements = learned
 
     # Devices and times
 
@@ -318,14 +318,14 @@ def _select(run: _Run, indexes: Sequence[int]) -> _Run:
     return _Run(*map(make_picker(indexes), run))
 
 
-def _read_array(shape: JsonShape | None, payload: bytes) -> ObjectColumns | None:
-    if shape is None:
+def _read_array(elements: LearnedShape | None, payload: bytes) -> ObjectColumns | None:
+    if elements is None:
         return None
     try:
-        objects = shape.decode_array(payload)
+        objects = elements.shape.decode_array(payload)
     except DECODE_ERRORS:
         return None
-    return shape.read_columns(objects, payload)
+    return elements.shape.read_columns(objects, payload)
 
 
 def _has_independent_elements(rule: MappingRule) -> bool:
