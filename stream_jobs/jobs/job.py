@@ -13,6 +13,7 @@ REASON_CHARACTERS_MAX characters, taken from the end of the traceback.
 import inspect
 import time
 import traceback
+from annotationlib import Format
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -409,7 +410,8 @@ def _check_signature(name: str, function: Callable[..., Any], arguments: int) ->
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise RejectError(f"step {name} is not a plain function; write `def {name}(rows):` and return a table")
     try:
-        signature = inspect.signature(function)
+        # Type hints may name what only a type checker imports, so they are not evaluated.
+        signature = inspect.signature(function, annotation_format=Format.STRING)
     except TypeError, ValueError:
         return  # Some builtins have no signature.
     try:
@@ -419,8 +421,9 @@ def _check_signature(name: str, function: Callable[..., Any], arguments: int) ->
             raise RejectError(
                 f"step {name} has key=, so it gets one row and the state of its key: `def {name}(row, state):`"
             ) from None
+        parameters = signature.format(quote_annotation_strings=False)
         raise RejectError(
-            f"step {name} takes {signature}; a step takes one argument, the rows: `def {name}(rows):`"
+            f"step {name} takes {parameters}; a step takes one argument, the rows: `def {name}(rows):`"
         ) from None
 
 

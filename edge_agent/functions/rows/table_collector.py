@@ -32,6 +32,7 @@ from edgewater.protocol.reading_values import exact_float
 from edgewater.protocol.sibling_columns import OddCell, choose_sibling, fit_declared_type
 from edgewater.protocol.streams import UNSET_CLOCK
 
+from .annotated_types import get_annotated_types
 from .open_batches import COLUMNS_MAX, VALUE_BYTES, OpenBatches, TypedRow
 from .plain_text import to_plain_text
 from .value_conversion import convert_row_timestamp, convert_value, find_row_time, utf8_size
@@ -44,14 +45,6 @@ _RESERVED_COLUMNS = frozenset(
     ("device", "epoch", "seq", "row", "function", "function_version", "received_at", "trace", UNSET_CLOCK)
 )
 """The provenance columns that every table already has."""
-_TYPES_BY_ANNOTATION = {
-    "float": "float64",
-    "int": "int64",
-    "bool": "bool",
-    "str": "string",
-    "datetime": "timestamp",
-    "bytes": "bytes",
-}
 
 
 def _get_size(value: object) -> int:
@@ -80,22 +73,6 @@ def get_row_fields(value: Any) -> Mapping[Any, object]:
     if isinstance(value, tuple):
         return dict(zip(value._fields, value, strict=True))  # type: ignore[attr-defined]  # see `_has_fields`
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-
-
-def get_annotated_types(kind: type) -> dict[str, str]:
-    """Return the column types that the annotations of a dataclass or named tuple specify. They may be optional."""
-    column_types = {}
-    if dataclasses.is_dataclass(kind):
-        annotations: dict[str, Any] = {field.name: field.type for field in dataclasses.fields(kind)}
-    else:
-        annotations = getattr(kind, "__annotations__", {}) if hasattr(kind, "_fields") else {}
-    for name, annotation in annotations.items():
-        text = annotation.__name__ if isinstance(annotation, type) else str(annotation)
-        parts = text.replace("Optional[", "").replace("typing.", "").replace("datetime.", "").replace("]", "")
-        names = {part.strip() for part in parts.split("|")} - {"None"}
-        if len(names) == 1 and (column_type := _TYPES_BY_ANNOTATION.get(names.pop())) is not None:
-            column_types[name] = column_type
-    return column_types
 
 
 def _apply_own_time(raw_row: object, row: TypedRow | None, has_several_samples: bool) -> TypedRow | None:

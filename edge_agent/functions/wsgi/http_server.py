@@ -21,6 +21,7 @@ import contextlib
 import inspect
 import logging
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -66,12 +67,22 @@ def check_app(app: object, where: str) -> App:
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__):
         raise RejectError(f"{where}: app is an ASGI app; only WSGI apps are served (Flask, Bottle, Django's wsgi)")
     try:
-        inspect.signature(app).bind({}, None)
+        _read_signature(app).bind({}, None)
     except TypeError:
         raise RejectError(f"{where}: app does not take (environ, start_response) and so is not a WSGI app") from None
     except ValueError:
         pass  # Callables written in C may have no signature.
     return app
+
+
+def _read_signature(app: App) -> inspect.Signature:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # Type hints may name what only a type checker imports, so they are not evaluated.
+        return inspect.signature(app, annotation_format=Format.STRING)
+    else:
+        return inspect.signature(app)
 
 
 def make_app_file_predicate(path: str) -> Callable[[str], bool]:

@@ -304,3 +304,25 @@ def test_file_that_hangs_is_stopped_and_its_line_is_named(monkeypatch):
 
     with pytest.raises(StopError, match=r"^slow.py:2: loading takes more than 1 s"):
         isolation.run_isolated("stream_jobs.jobs.loader:load_module", {"file": file}, object, file)
+
+
+def test_project_may_use_new_syntax_and_type_hints_that_only_a_type_checker_imports():
+    header = """from typing import TYPE_CHECKING
+if TYPE_CHECKING:
+    from stubs import Rows
+type Pair[T] = tuple[T, Rows]
+try:
+    LABEL = t"{TYPE_CHECKING}"
+except KeyError, IndexError:
+    pass
+"""
+    sources = {
+        "boiler.py": FUNCTION.replace("boiler()", "boiler[T]() -> Rows"),
+        "hello.py": "def app(environ: Rows, start_response: Rows) -> Rows: ...\n",
+        "heat.py": "from edgewater import Job\njob = Job('heat')\n@job.step(stream='readings', table='hot')\n"
+        "def hot(rows: Rows) -> Rows: ...\n",
+    }
+    write_project({name: header + source for name, source in sources.items()}, "[to.db]\npython = 'db.py:store'\n")
+    Path("db.py").write_text(header + "def store(rows: Rows) -> None: ...\n")
+
+    assert check() == (0, ["functions: boiler, hello", "jobs: heat", "receivers: db", "no errors"])

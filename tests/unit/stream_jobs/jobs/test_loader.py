@@ -137,3 +137,68 @@ def test_sql_file_is_loaded_as_a_job_named_after_it(tmp_path: Path, encoding: st
 def test_invalid_sql_file_is_rejected_with_the_cause(tmp_path: Path, name: str, text: str, expected: str) -> None:
     with pytest.raises(StopError, match=expected):
         load_job(_written(tmp_path, text, name))
+
+
+MODERN = """from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from edgewater import Job
+
+if TYPE_CHECKING:
+    from datetime import datetime
+    import pyarrow as pa
+
+type Row = dict[str, datetime]
+job = Job("modern")
+LABEL = t"job {job}"
+
+@dataclass
+class Counter:
+    total: float
+    last: datetime | None = None
+
+class Total(NamedTuple):
+    ts: datetime
+    total: float
+
+class Ended(TypedDict):
+    ts: datetime
+    total: float
+
+@job.step(stream="readings", table="copies")
+def copies[Rows: pa.Table](rows: Rows, spare: pa.Table | None = None) -> Rows:
+    try:
+        return rows.select(["value"])
+    except KeyError, IndexError:
+        return rows
+
+def dump(state: Counter, at: datetime | None = None) -> bytes:
+    return str(state.total).encode()
+
+def end(key: pa.Scalar, state: Counter) -> Ended | None:
+    return None
+
+@job.step(
+    stream="readings", table="totals", key="device", state=Counter(0.0), idle="1 h", on_idle=end,
+    codec=(dump, lambda data: Counter(float(data))),
+)
+def totals(row: Row, state: Counter, at: datetime | None = None) -> Total:
+    state.total += row["value"]
+    return Total(row["ts"], state.total)
+"""
+
+
+def test_job_may_use_new_syntax_and_type_hints_that_only_a_type_checker_imports(tmp_path):
+    kit = JobKit(_written(tmp_path, MODERN))
+
+    kit.feed("readings", [{"name": "a", "value": 1.5}, {"name": "a", "value": 2.0}])
+
+    assert kit.dead_letters == []
+    assert kit.tables["copies"]["value"].to_pylist() == [1.5, 2.0]
+    assert sorted(kit.tables["totals"]["total"].to_pylist()) == [1.5, 3.5]
+
+
+def test_step_with_too_many_arguments_is_shown_with_its_type_hints_as_written(tmp_path):
+    path = _written(tmp_path, GOOD.replace("alarms(rows)", "alarms(rows: pa.Table, limit: float)"))
+
+    with pytest.raises(StopError, match=r"step alarms takes \(rows: pa\.Table, limit: float\); a step takes one"):
+        load_job(path)

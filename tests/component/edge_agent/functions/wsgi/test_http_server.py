@@ -7,7 +7,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -18,6 +18,9 @@ from edgewater.errors import RejectError
 from tests.support.processes import ROOT
 from tests.support.services.http import HttpCaller, call
 from tests.support.wait import DEADLINE_S, until
+
+if TYPE_CHECKING:
+    from wsgiref.types import StartResponse, WSGIEnvironment
 
 BODY_BYTES_MAX = 4096
 
@@ -319,3 +322,15 @@ class TestWhatIsAnApp:
         monkeypatch.setitem(sys.modules, "waitress.server", None)
         with open_listening_socket("127.0.0.1", 0) as listening, pytest.raises(RejectError, match=r"\.\[http\]"):
             WsgiService(echo, listening, path="x.py", body_bytes_max=1, connections_max=1, tell=lambda *_failure: None)
+
+
+def test_app_may_have_type_hints_that_only_a_type_checker_imports():
+    def app(environ: WSGIEnvironment, start_response: StartResponse) -> list[bytes]:
+        return []
+
+    def without_start_response(environ: WSGIEnvironment) -> list[bytes]:
+        return []
+
+    assert check_app(app, "hello.py") is app
+    with pytest.raises(RejectError, match="is not a WSGI app"):
+        check_app(without_start_response, "hello.py")
