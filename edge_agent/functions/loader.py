@@ -37,6 +37,7 @@ from edgewater.text.suggestions import find_closest_name
 from .api import FunctionDeclaration, get_declaration
 from .cycle_check import describe_cycle
 from .function_config import FileConfig, config
+from .user_errors import explain_older_python
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
 _APP_NAMES = ("app", "application")
@@ -152,7 +153,8 @@ def check_syntax(path: Path) -> None:
         compile(source, str(path), "exec", dont_inherit=True)
     except SyntaxError as error:
         location = f"{path}:{error.lineno}" if error.lineno else str(path)
-        raise StopError(f"{location}: {type(error).__name__}: {error.msg}; fix the file, then start again") from None
+        reason = f"{type(error).__name__}: {error.msg}{explain_older_python(error)}"
+        raise StopError(f"{location}: {reason}; fix the file, then start again") from None
     except ValueError as error:
         raise StopError(f"{path}: {error}; a function file is Python source") from None
     except RejectError as error:

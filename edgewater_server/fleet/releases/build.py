@@ -6,6 +6,7 @@ needs no package index and uploads no wheel. When they change, the previous vers
 Guarantees: the same files and wheels give the same release. No code of the function or its packages is run.
 """
 
+import ast
 import hashlib
 import re
 import stat
@@ -117,6 +118,8 @@ def build_release(
     StopError if the package index cannot be used.
     """
     platforms = merge_platforms(platforms)
+    _check_syntax_on_targets(source.files[f"{source.name}.py"], platforms)
+
     contents: dict[str, bytes | Path] = {}
     files = tuple(_add_source_file(contents, name, path) for name, path in sorted(source.files.items()))
     wheels: list[Path] = []
@@ -147,6 +150,23 @@ def build_release(
     encoded = encode_manifest(manifest)
     digest = describe_blob(encoded).digest
     return Release(manifest, digest, {**contents, digest: encoded}, _find_differences(source, wheels))
+
+
+def _check_syntax_on_targets(path: Path, platforms: Iterable[Platform]) -> None:
+    """Raise RejectError if the file is too new for a platform's Python. What `ast` overlooks, the device reports."""
+    source = path.read_bytes()
+    for platform in platforms:
+        if not platform.python:
+            continue
+        major, minor = map(int, platform.python.split("."))
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                ast.parse(source, feature_version=(major, minor))
+        except SyntaxError as error:
+            raise RejectError(
+                f"{path}:{error.lineno}: SyntaxError: {error.msg}, but there are targets on {platform}; "
+                "change the file, or leave those devices out of --to"
+            ) from None
 
 
 def _find_differences(source: FunctionSource, wheels: Sequence[Path]) -> tuple[str, ...]:

@@ -238,3 +238,20 @@ def test_release_for_aarch64_from_the_package_index_has_arm_code(tmp_path: Path)
         [library] = [name for name in archive.namelist() if name.endswith(".so")]
         assert "cpython-311" in library
         assert archive.read(library)[18] == 183  # EM_AARCH64 in the ELF header
+
+
+@pytest.mark.parametrize(
+    ("code", "platform", "needed"),
+    [
+        ("type Celsius = float", PI, "3.12"),
+        ("def first[T](items: list[T]) -> T: ...", PI, "3.12"),
+        ("label = t'{1}'", PC, "3.14"),
+        ("try: ...\nexcept KeyError, IndexError: ...", PC, "3.14"),
+    ],
+)
+def test_syntax_that_a_targets_python_lacks_is_rejected(project, code, platform, needed):
+    new_enough = Platform("aarch64", needed)
+    project.build("", new_enough, Platform("aarch64", "3.15"), code=code)
+
+    with pytest.raises(RejectError, match=rf"boiler\.py:\d: .* Python {needed} .* targets on {platform}; change"):
+        project.build("", new_enough, platform, code=code)
