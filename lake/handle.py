@@ -96,7 +96,7 @@ class Lake:
         """
         return Snapshot(self._commits.snapshot(at, at_zone=self.timezone).with_timezone(self.timezone))
 
-    def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
+    def transaction(self, *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> "Transaction":
         """Return a transaction for a `with` block. Its changes become visible together when the block ends.
 
         Args:
@@ -110,7 +110,9 @@ class Lake:
 
         return Transaction(self._commits, timeout_s, self.timezone)
 
-    def transact(self, work: Callable[[Transaction], None], *, timeout_s: float = _CONFLICT_TIMEOUT_S) -> Transaction:
+    def transact(
+        self, work: "Callable[[Transaction], None]", *, timeout_s: float = _CONFLICT_TIMEOUT_S
+    ) -> "Transaction":
         """Call `work` in a transaction, retry it after each conflict, and return the transaction that committed.
 
         Args:

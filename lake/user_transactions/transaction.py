@@ -14,14 +14,17 @@ streamed (see `row_deletion.py`). Conflicts are retried at most `commit.ATTEMPTS
 import time
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 import pyarrow as pa
 
 from edgewater.errors import LimitError, RejectError
 from edgewater.limits import MIB
+from lake.commits import Commits
 from lake.query.engine import Relation, run_query
 from lake.query.raw_rows import raw_rows_source
+from lake.query.result import Result
+from lake.snapshots.internal_snapshot import InternalSnapshot, Table
 from lake.staging.predicates import RowPredicate, check_intervals, get_query_limits, parse_predicate
 from lake.staging.row_deletion import get_filterable_columns
 from lake.tables.row_conversion import Rows, convert_rows
@@ -29,11 +32,6 @@ from lake.tables.schema import columns_from_schema
 from lake.transaction_log.records import Column
 from lake.user_transactions.commit import ConflictError, TableEdits, back_off, commit, commit_pending_rows
 from lake.user_transactions.guard import check_user_append, check_user_deletion
-
-if TYPE_CHECKING:
-    from lake.commits import Commits
-    from lake.query.result import Result
-    from lake.snapshots.internal_snapshot import InternalSnapshot, Table
 
 APPENDED_BYTES_MAX = 4096 * MIB
 

@@ -3,6 +3,7 @@
 import inspect
 import re
 import textwrap
+from annotationlib import Format
 from typing import Any
 
 import edgewater
@@ -98,7 +99,7 @@ def _list_members(cls: type) -> dict[str, Any]:
 
 
 def _format_signature(name: str, function: Any) -> str:
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parameters = []
     has_star = False
     for parameter in signature.parameters.values():

@@ -1,6 +1,7 @@
 """The names that users import from `edgewater`, with and without the server's libraries."""
 
 import ast
+import inspect
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 import edgewater
 import lake
 from edgewater import errors
+from lake.query.engine import ResultStream
 from tests.repository.sources import ROOT
 from tests.support.wait import DEADLINE_S
 
@@ -103,3 +105,22 @@ def test_device_gets_the_errors_and_is_told_which_extra_has_the_lake_types() -> 
         f"edgewater.{name} needs pyarrow, which is not installed: pip install '.[lake]' in your clone of Edgewater"
         for name in LAKE_NAMES
     ]
+
+
+def list_public_callables():
+    exported = [getattr(edgewater, name) for name in dir(edgewater) if name[0] != "_" and name != "annotations"]
+    exported += [edgewater.testing.FunctionKit, edgewater.testing.JobKit, ResultStream]
+    for value in filter(callable, exported):
+        if not (inspect.isclass(value) and issubclass(value, Exception)):
+            yield value
+        for name, member in inspect.getmembers(value) if inspect.isclass(value) else ():
+            function = member.fget if isinstance(member, property) else member
+            if inspect.isfunction(function) and not name.startswith("_"):
+                yield function
+
+
+def test_signatures_of_the_public_api_can_be_inspected():
+    """Notebooks and editors call `inspect.signature()`, which evaluates annotations."""
+    signatures = {value.__qualname__: inspect.signature(value) for value in list_public_callables()}
+
+    assert {"open", "Job", "Lake.transaction", "Snapshot.stream", "Table.scan", "JobKit.feed"} <= set(signatures)
