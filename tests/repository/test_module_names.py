@@ -31,7 +31,7 @@ NOT_MODULES = {
 }
 
 
-def list_strings(tree: ast.AST, package: str) -> Iterator[str]:
+def list_strings(tree: ast.AST, module: str, package: str) -> Iterator[str]:
     labels: set[ast.AST] = set()
     for node in ast.walk(tree):
         match node:
@@ -39,6 +39,8 @@ def list_strings(tree: ast.AST, package: str) -> Iterator[str]:
                 labels.update(node.args)
             case ast.JoinedStr(values=[ast.FormattedValue(value=ast.Name(id="__package__")), ast.Constant(str(rest))]):
                 yield package + rest
+            case ast.JoinedStr(values=[ast.FormattedValue(value=ast.Name(id="__name__")), ast.Constant(str(rest))]):
+                yield module + rest
             case ast.Constant(str(text)) if node not in labels:
                 yield text
 
@@ -56,8 +58,8 @@ def find_module_names(text: str) -> Iterator[str]:
             yield name
 
 
-def find_unresolved_names(tree: ast.AST, package: str) -> list[str]:
-    names = {name for text in list_strings(tree, package) for name in find_module_names(text)}
+def find_unresolved_names(tree: ast.AST, module: str, package: str) -> list[str]:
+    names = {name for text in list_strings(tree, module, package) for name in find_module_names(text)}
     unresolved = []
     for name in sorted(names - NOT_MODULES):
         try:
@@ -70,7 +72,7 @@ def find_unresolved_names(tree: ast.AST, package: str) -> list[str]:
 def test_every_module_name_in_a_string_resolves() -> None:
     problems: list[str] = []
     for path in python_files(*PACKAGES):
-        names = find_unresolved_names(parse_file(path), module_name(path.parent))
+        names = find_unresolved_names(parse_file(path), module_name(path), module_name(path.parent))
         problems.extend(f"{relative(path)}: {name}" for name in names)
 
     assert not problems, "correct these names, or add them to NOT_MODULES:\n" + "\n".join(problems)
@@ -83,8 +85,9 @@ def test_every_module_name_in_a_string_resolves() -> None:
         ('COMMANDS = {"a": "edgewater.errors:gone"}', "edgewater.errors:gone"),
         ('BOOT = "import sys; from edgewater.errors import gone; gone()"', "edgewater.errors.gone"),
         ('MODULE = f"{__package__}.gone"', "edge_agent.gone"),
+        ('run_isolated(f"{__name__}:gone")', "edge_agent.agent:gone"),
         ('"""See `lake.tables.gone`."""', "lake.tables.gone"),
     ],
 )
 def test_check_finds_a_stale_name(source: str, name: str) -> None:
-    assert find_unresolved_names(ast.parse(source), "edge_agent") == [name]
+    assert find_unresolved_names(ast.parse(source), "edge_agent.agent", "edge_agent") == [name]

@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 import msgspec
 
+import edgewater
 from edgewater.errors import RejectError, StopError, quote_value
 from edgewater.system.files.git_ignore import ignore_in_git
 from edgewater.system.processes.own_command import edgewater_command
@@ -203,7 +204,7 @@ def _hash_program() -> str:
     for distribution in _AGENT_DISTRIBUTIONS:
         digest.update(metadata.version(distribution).encode())
 
-    root = Path(__file__).resolve().parents[3]
+    root = Path(edgewater.__file__).parent.parent
     for package in _AGENT_PACKAGES:
         for path in sorted((root / package).rglob("*.py")):
             digest.update(path.read_bytes())

@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+import edgewater
 from edgewater.errors import DecodeError, SettingsError, StopError
 from edgewater.protocol.mqtt_url import parse_mqtt_url
 from edgewater.settings.unmatched_names import RETENTION_SETTING
@@ -165,7 +166,7 @@ def collect_security_evidence(
     retentions = [service.settings.get("retention", "") for service in services if service.command == "worker"]
     consoles = [service for service in services if service.command == "console"]
     warnings = collect_warnings(StackObservation(str(directory), now_s, files, alive, {}, {}))
-    program = Path(__file__).parents[3]
+    program = Path(edgewater.__file__).parent.parent
     code_paths = [program, *(program / package for package in _SOURCE_PACKAGES)]
     code_paths += dict.fromkeys(file for service in services for file in service.code_files)
     code_paths += settings_files
