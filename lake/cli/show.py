@@ -25,7 +25,7 @@ _REJECTION_REASONS = {
     "schema": "it does not match the schema of a table",
 }
 
-Records = list[tuple["Record", str | None]]
+type Records = list[tuple[Record, str | None]]
 
 
 def add_show_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

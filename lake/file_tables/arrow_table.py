@@ -4,7 +4,7 @@ Limits: the table is held in memory. The file, and its text after decompression,
 """
 
 from collections.abc import Collection
-from itertools import islice
+from itertools import batched
 from pathlib import Path
 
 import pyarrow as pa
@@ -56,7 +56,7 @@ def read_arrow_table(
 def _read_columns(path: Path, table: FileTable) -> list[pa.Array]:
     width = len(table.header)
     chunks: list[list[pa.Array]] = [[] for _ in range(width)]
-    while rows := list(islice(table.rows, _CHUNK_CELLS // width + 1)):
+    for rows in batched(table.rows, _CHUNK_CELLS // width + 1, strict=False):
         for line, cells in rows:
             if len(cells) < width or any(map(str.strip, cells[width:])):
                 raise RejectError(

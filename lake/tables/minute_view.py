@@ -79,7 +79,7 @@ _COLUMN_SQL = {
     },
 }
 
-Positions = Mapping[tuple[str, int], "PositionState"]
+type Positions = Mapping[tuple[str, int], PositionState]
 
 
 class _State(msgspec.Struct, frozen=True):

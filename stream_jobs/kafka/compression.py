@@ -1,6 +1,6 @@
 """Compress and decompress the records of Kafka's batches, for the embedded log and for mappings of Kafka topics.
 
-gzip comes from the standard library. snappy, lz4 and zstd come from pyarrow, which costs about 40 MB of memory and is
+gzip and zstd come from the standard library. snappy and lz4 come from pyarrow, which costs about 40 MB of memory and is
 imported only when a batch needs it.
 
 Decompression accepts everything that clients write: snappy with or without Xerial framing, and any LZ4 frame.
@@ -41,8 +41,17 @@ def _import_pyarrow() -> Any:
     try:
         import pyarrow as pa
     except ImportError:
-        raise MissingCodecError(f"snappy, lz4 and zstd need pyarrow; {advise_install('stream')}") from None
+        raise MissingCodecError(f"snappy and lz4 need pyarrow; {advise_install('stream')}") from None
     return pa
+
+
+@functools.cache
+def _import_zstd() -> Any:
+    try:
+        from compression import zstd
+    except ImportError:
+        raise MissingCodecError("this Python was built without libzstd; use one that has compression.zstd") from None
+    return zstd
 
 
 @functools.cache
@@ -63,9 +72,11 @@ def decompress_records(codec: int, data: bytes, bytes_max: int) -> bytes:
             payload = _read_stream(gzip.GzipFile(fileobj=io.BytesIO(data)), bytes_max)
         elif codec == _SNAPPY:
             payload = _decompress_snappy(data, bytes_max)
-        elif codec in {_LZ4, _ZSTD}:
+        elif codec == _LZ4:
             pa = _import_pyarrow()
-            payload = _read_stream(pa.CompressedInputStream(pa.BufferReader(data), CODECS[codec]), bytes_max)
+            payload = _read_stream(pa.CompressedInputStream(pa.BufferReader(data), "lz4"), bytes_max)
+        elif codec == _ZSTD:
+            payload = _decompress_zstd(data, bytes_max)
         else:
             raise DecodeError(f"there is no compression type {codec}")
     except (zlib.error, EOFError, OSError, ValueError, struct.error) as error:
@@ -84,6 +95,14 @@ def _read_stream(stream: Any, bytes_max: int) -> bytes:
             parts.append(part)
             size += len(part)
     return b"".join(parts)
+
+
+def _decompress_zstd(data: bytes, bytes_max: int) -> bytes:
+    zstd = _import_zstd()
+    try:
+        return _read_stream(zstd.ZstdFile(io.BytesIO(data)), bytes_max)
+    except zstd.ZstdError as error:
+        raise DecodeError(f"records cannot be decompressed as zstd: {error}") from None
 
 
 def _decompress_snappy(data: bytes, bytes_max: int) -> bytes:
@@ -132,7 +151,8 @@ def compress_records(codec: int, data: bytes) -> bytes:
     if codec == _LZ4:
         return _compress_lz4(data)
     if codec == _ZSTD:
-        return _compress_with_arrow("zstd", data)
+        compressed: bytes = _import_zstd().compress(data, level=1)
+        return compressed
     return data
 
 

@@ -152,10 +152,10 @@ def run(
     return result
 
 
-def _start_fork_server() -> bytes | None:
-    """Start the fork server unless it runs. Return the key that it asks of its clients since Python 3.14."""
+def _start_fork_server() -> bytes:
+    """Start the fork server unless it runs. Return the key that it asks of its clients."""
     forkserver._forkserver.ensure_running()
-    return getattr(forkserver._forkserver, "_forkserver_authkey", None)
+    return forkserver._forkserver._forkserver_authkey  # type: ignore[attr-defined]
 
 
 def _run(

@@ -1,6 +1,7 @@
 """Turn what a stateful step has returned into changes to its tables."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from itertools import batched
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -218,14 +219,10 @@ def _plan_removal(source: StepInput, table: str, ranges: Sequence[Range]) -> Rem
     where = f"{_ROW_US} >= list_extract(?, {position}) AND {_ROW_US} < list_extract(?, {position})"
 
     predicates = []
-    for group in _split(sorted(ranges, key=lambda item: item.start_us)):
+    for group in batched(sorted(ranges, key=lambda item: item.start_us), _PREDICATE_KEYS_MAX, strict=False):
         keys, starts, ends = map(list, zip(*group, strict=True))
         condition = f"{_bound_times(group)} AND {where}"
         predicates.append(parse_predicate(table, condition, [starts, keys, ends, keys], columns))
 
     deletion = plan_deletion(source.committed, table, predicates) if predicates else None
     return None if deletion is None else deletion.removal
-
-
-def _split(ranges: Sequence[Range]) -> Iterator[Sequence[Range]]:
-    return (ranges[start : start + _PREDICATE_KEYS_MAX] for start in range(0, len(ranges), _PREDICATE_KEYS_MAX))

@@ -6,6 +6,7 @@ Checkpoints store keys and sums of hashes, so their values must stay the same in
 import zlib
 from collections.abc import Iterable
 from functools import reduce
+from itertools import batched
 
 from lake.tables.sql_quoting import quote_identifier
 
@@ -32,7 +33,7 @@ def hash_columns(columns: Iterable[str]) -> str:
     """Return SQL for the XOR of the hashes of these columns."""
     hashes = [hash_value(quote_identifier(column), find_salt(column)) for column in columns]
     while len(hashes) > 1:
-        hashes = [reduce("xor({}, {})".format, hashes[at : at + 2]) for at in range(0, len(hashes), 2)]
+        hashes = [reduce("xor({}, {})".format, pair) for pair in batched(hashes, 2, strict=False)]
     return hashes[0]
 
 

@@ -4,8 +4,6 @@ A sabotage replaces text in the source of one or more functions. The text must o
 cannot silently leave a rule untested.
 """
 
-import __future__
-
 import importlib
 import inspect
 import textwrap
@@ -255,7 +253,7 @@ def edited(edits: Iterable[Edit]) -> Iterator[None]:
             owner, name = _owner(target)
             function = getattr(owner, name)
             made: dict[str, object] = {}
-            code = compile(source, f"<{target}, sabotaged>", "exec", __future__.annotations.compiler_flag)
+            code = compile(source, f"<{target}, sabotaged>", "exec")
             exec(code, function.__globals__, made)  # noqa: S102 - the source is the product's own, and the edits are above
             stack.enter_context(patch.object(owner, name, made[name]))
         yield

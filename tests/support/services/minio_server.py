@@ -88,7 +88,7 @@ class Minio(S3Server):
                 url = f"{self.endpoint}/minio/health/cluster"
                 urllib.request.urlopen(url, timeout=DEADLINE_S).close()  # noqa: S310 - our own server
             except urllib.error.HTTPError as response:
-                response.close()  # Python 3.14 warns of an unclosed one, which fails whichever test is running.
+                response.close()  # Python warns of an unclosed one, which fails whichever test is running.
                 return False
             except OSError:
                 return False

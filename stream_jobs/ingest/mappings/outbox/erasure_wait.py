@@ -13,6 +13,7 @@ which rows were late are kept in memory, and only the last _PERIODS_MAX.
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from itertools import batched
 from pathlib import Path
 
 from edgewater.system.clock import Clock, format_utc_minute
@@ -84,8 +85,8 @@ class ErasureWait:
             for device, time_us in sorted(erased_at_us.items())
             if any(start_us <= time_us <= end_us for start_us, end_us in self._late_periods_us)
         ]
-        for start in range(0, len(devices), _DEVICES_SHOWN):
-            names = ", ".join(devices[start : start + _DEVICES_SHOWN])
+        for group in batched(devices, _DEVICES_SHOWN, strict=False):
+            names = ", ".join(group)
             self._alert(
                 f"this host stored a backlog of sensors' messages before it learned of the erasure of {names}, so "
                 "erased rows may be back; repeat `edgewater devices erase` on the first host"

@@ -17,7 +17,7 @@ APPENDING_POLL_INTERVAL_S = 10.0
 MOVING_POLL_INTERVAL_S = 0.1
 """The poll interval while entries are waiting for a shard to reach its new partition."""
 
-Submit = Callable[..., "Future[Any]"]
+type Submit = Callable[..., Future[Any]]
 """Runs a function in another thread, one call at a time, like `Executor.submit`."""
 
 

@@ -138,7 +138,7 @@ def test_kafka_record_gets_its_topic_from_the_topic_name_and_key(
 @pytest.mark.parametrize("source", ['preset = "number"', 'http_token = "env:TOKEN"\npreset = "number"'])
 def test_deeply_nested_value_in_any_key_is_refused_with_its_place(source: str) -> None:
     """Dotted keys nest to any depth, although `tomllib` refuses deeply nested brackets."""
-    half = "a." * 800 + "a"  # Newer Pythons allow a single key only 1,000 parts.
+    half = "a." * 800 + "a"  # `tomllib` allows a single key only 1,000 parts.
     nested = f"{half} = {{ {half} = 1 }}"
     keys = [key for key in KEYS if key not in ("name", "preset", "http_token")]
     lines = [f"{key}.{nested}" for key in keys]
