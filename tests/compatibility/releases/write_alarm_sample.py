@@ -83,7 +83,7 @@ def main() -> None:
     with socket.socket() as refusing, running(*UP, ready="Ctrl-C ends"):
         send(temperature=95, level=5)
         wait_for_alarm(1, "too hot")
-        edgewater("alarms", "confirm", "1", "--note", "on my way", "--dir", "data")
+        edgewater("alarms", "ack", "1", "--note", "on my way", "--dir", "data")
         send(door=1)
         wait_for_alarm(2, "door open")
         edgewater("devices", "set", "pump-7", "site=west", "--new", "--dir", "data")

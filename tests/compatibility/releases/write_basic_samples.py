@@ -124,7 +124,7 @@ def change_the_lake() -> None:
         for number in range(CHANGES):
             with here.transaction() as change:
                 change.append("changes", pa.table({"number": [number]}))
-    merged = edgewater("lake", "upkeep", "--once", "--dir", "data")
+    merged = edgewater("lake", "maintain", "--once", "--dir", "data")
     assert "changes: 110 files" in merged, merged
     assert list(Path("data/lake/transactions/checkpoints").glob("*.json")), "no checkpoint"
 

@@ -46,7 +46,9 @@ def _git(*words: str) -> str:
 def pages(commit: str) -> Iterator[str]:
     """Yield the text of each manual page and example, and each multi-line string in the packages."""
     for name in _git("ls-tree", "-r", "--name-only", "--full-tree", commit).splitlines():
-        if (name.endswith(".md") and not name.startswith("docs/adr/")) or name.startswith("examples/"):
+        if name == "CHANGELOG.md":  # Its tables list the names that were removed.
+            yield re.sub(r"^ *\|.*\n", "", _git("show", f"{commit}:{name}"), flags=re.MULTILINE)
+        elif (name.endswith(".md") and not name.startswith("docs/adr/")) or name.startswith("examples/"):
             yield _git("show", f"{commit}:{name}")
         elif re.match(rf"(?:{PACKAGES})/.*\.py$", name):
             for node in ast.walk(ast.parse(_git("show", f"{commit}:{name}"))):

@@ -124,7 +124,7 @@ def run_first_day() -> None:
         )
         wait_for_rows(ALARMS.format(1), [["too hot", "boiler-1", "ended"]])
         wait_for_rows(ALARMS.format(2), [["too hot", "boiler-2", "raised"]])
-        edgewater("alarms", "confirm", "2", "--note", "on my way", "--dir", "data")
+        edgewater("alarms", "ack", "2", "--note", "on my way", "--dir", "data")
         register("boiler-1", "name=Old boiler", "site=north", "temperature.unit=°C")
         register("boiler-1", "name=Boiler in hall 2")
         register("boiler-2", "site=south", "label.service=due")
@@ -136,7 +136,7 @@ def run_first_day() -> None:
         wait_for_rows("SELECT count(*) FROM running", [[5]])
         wait_for_rows("SELECT count(*) FROM hot", [[2]])
     edgewater("console", "password", "anna", "--dir", "data", input="plum kettle north\n")
-    edgewater("console", "password", "guest", "--role", "look", "--dir", "data", input="pear ladder south\n")
+    edgewater("console", "password", "guest", "--role", "viewer", "--dir", "data", input="pear ladder south\n")
 
 
 def run_second_day() -> None:
