@@ -66,6 +66,9 @@ def write_samples(commit: str, work: Path) -> Path:
         (FIRST_DAY, samples / "controls", "write_controls_sample.py"),
         (FIRST_DAY, samples / "hosts", "write_hosts_sample.py"),
         (FIRST_DAY, samples / "refusals", "write_refusals_sample.py"),
+        (FIRST_DAY, samples / "recent", "write_recent_sample.py"),
+        (FIRST_DAY, samples / "mutes", "write_mutes_sample.py"),
+        (FIRST_DAY, samples / "minutes", "write_minutes_sample.py"),
         (FIRST_DAY, samples / "project", "write_project_sample.py", "1"),
         (DAY_AFTER_JUMP, samples / "project", "write_project_sample.py", "2"),
     ):

@@ -24,6 +24,7 @@ DAYS_LEFT = {
     "51d716c7": 29,
     "cf45a514": 29,
     "fa8fc09e": 29,
+    "12f93add": 29,
 }
 """The days of readings that each release's retention had left when the sample was taken."""
 ONE_DAY_MORE = [(101, 101), (101, 25.25), (101, 100), (101, 2020), (202, 2020)]

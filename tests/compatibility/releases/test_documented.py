@@ -48,7 +48,7 @@ def boiler():
     return {"temperature": 71.5}
 """
 RELEASE = RELEASES_FOLDER / LATEST_RELEASE
-REMOVED = {"edge_agent every"}
+REMOVED: set[str] = set()
 """The documented imports that were removed on purpose. The changelog has an upgrade step for each."""
 _INCOMPLETE = r"needs a value|needs at least one value|(is|are) missing|is required"
 """Matches the errors for a command line that has only valid words but lacks something."""
@@ -59,12 +59,12 @@ def _lines(name: str) -> list[str]:
     return [line for line in lines if line.partition("(")[0] not in REMOVED]
 
 
-@pytest.mark.parametrize("line", sorted(REMOVED))
-def test_removed_import_was_documented_and_is_refused(line: str) -> None:
-    assert line in (RELEASE / "imports.txt").read_text("utf-8").splitlines()
-    module, name = line.split()
-    result = subprocess.run([sys.executable, "-c", f"from {module} import {name}"], capture_output=True, check=False)
-    assert b"ImportError" in result.stderr
+def test_removed_imports_were_documented_and_are_refused() -> None:
+    for line in sorted(REMOVED):
+        assert line in (RELEASE / "imports.txt").read_text("utf-8").splitlines()
+        module, name = line.split()
+        command = [sys.executable, "-c", f"from {module} import {name}"]
+        assert b"ImportError" in subprocess.run(command, capture_output=True, check=False).stderr, line
 
 
 @pytest.mark.parametrize("line", _lines("imports"))

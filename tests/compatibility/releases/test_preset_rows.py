@@ -51,16 +51,11 @@ MESSAGES = [
 ]
 
 
-def test_sites_of_the_release_keep_their_series_and_gain_only_switchings_and_availability() -> None:
+def test_sites_of_the_release_keep_their_series() -> None:
     command = [sys.executable, "-P", "-m", "tests.compatibility.releases.site_rows"]
     environment = os.environ | released_environment(released_program(LATEST_RELEASE))
     output = subprocess.check_output(command, input=json.dumps([SITES, MESSAGES]), env=environment, text=True)
 
-    gained = []
     for tables, released_rows in zip(SITES, json.loads(output), strict=True):
-        rows = decode_site(tables, MESSAGES)
         assert released_rows
-        assert [row for row in rows if row in released_rows] == released_rows, tables
-        gained.append([row[1:] for row in rows if row not in released_rows])
-
-    assert gained == [[["plug", "POWER", 1], ["pump", "online", 1], ["node", "status", 1]], [], [], [], [], []]
+        assert decode_site(tables, MESSAGES) == released_rows, tables

@@ -1,7 +1,9 @@
-"""An agent changes between the latest release and the current code while its recent file has rows."""
+"""An agent changes between a release and the current code while its recent file has rows."""
 
 import sys
 from collections import defaultdict
+
+import pytest
 
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import Kind, batch_body, decode_header
@@ -12,6 +14,8 @@ from tests.support.services.released_wheels import LATEST_RELEASE
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import until
 
+WITHOUT_RECENT_FILE = "fa8fc09e"
+"""The last release whose agent ignores that file."""
 FUNCTION = """
 import itertools
 import os
@@ -26,9 +30,11 @@ def boiler():
 """
 
 
-def test_upgrade_and_rollback_deliver_each_answered_row_once(tmp_path):
-    """Today's agent has a commit interval of a minute, so only a stop or a start puts its rows on the disk."""
-    released = released_program(LATEST_RELEASE)
+@pytest.mark.parametrize("commit", [LATEST_RELEASE, pytest.param(WITHOUT_RECENT_FILE, marks=pytest.mark.extended)])
+def test_upgrade_and_rollback_deliver_each_answered_row_once(commit, tmp_path):
+    """An agent with the file has a commit interval of a minute, so only a stop or a start puts its rows on the disk."""
+    released = released_program(commit)
+    release_has_file = commit != WITHOUT_RECENT_FILE
     (tmp_path / "boiler.py").write_text(FUNCTION)
     answered_rows = {}
 
@@ -43,7 +49,8 @@ def test_upgrade_and_rollback_deliver_each_answered_row_once(tmp_path):
 
         def run_until_backlog(name, program, *, starts_online):
             agent.environment["RUN_NAME"] = name
-            agent.environment["EDGEWATER_AGENT__SPOOL_COMMIT_INTERVAL_S"] = "0" if program else "60"
+            has_file = program is None or release_has_file
+            agent.environment["EDGEWATER_AGENT__SPOOL_COMMIT_INTERVAL_S"] = "60" if has_file else "0"
             bridge.rows_max = sys.maxsize if starts_online else bridge.rows
             run_by(agent, program).start()
             if starts_online:
@@ -54,9 +61,10 @@ def test_upgrade_and_rollback_deliver_each_answered_row_once(tmp_path):
             until(lambda: count_answered_rows() > rows + 10, what=f"the backlog of {name}")
             answered_rows[name] = count_answered_rows()
 
+        end_release = agent.kill if release_has_file else agent.terminate
         try:
             run_until_backlog("released", released, starts_online=False)
-            agent.terminate()
+            end_release()
             run_until_backlog("killed_while_sending", None, starts_online=True)
             agent.kill()
             run_until_backlog("stopped_while_holding", None, starts_online=False)
@@ -68,12 +76,13 @@ def test_upgrade_and_rollback_deliver_each_answered_row_once(tmp_path):
             run_until_backlog("rolled_back_again", released, starts_online=True)
             agent.terminate()
 
-            # The release ignores this run's file, which the next upgrade then finds.
             run_until_backlog("killed_before_rollback", None, starts_online=True)
             agent.kill()
-            del answered_rows["killed_before_rollback"]
+            if not release_has_file:
+                # The release ignores this run's file, which the next upgrade then finds.
+                del answered_rows["killed_before_rollback"]
             run_until_backlog("after_the_crash", released, starts_online=True)
-            agent.terminate()
+            end_release()
             run_until_backlog("upgraded_again", None, starts_online=True)
             bridge.rows_max = sys.maxsize
             until(

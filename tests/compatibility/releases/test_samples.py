@@ -58,11 +58,12 @@ def answer(here: lake.Lake, sql: str) -> list[Any]:
     return list(row.values())
 
 
-def test_released_lake_keeps_its_stored_minutes_under_a_worker(release: Path, tmp_path: Path) -> None:
+def test_released_lake_keeps_its_minutes_as_a_table_or_a_view_under_a_worker(release: Path, tmp_path: Path) -> None:
+    has_view = release in releases_with("minutes.tar.xz")  # Since 0.10, a worker creates a lake with the view.
     with open_worker_lake(unpacked(release, "lake", tmp_path)) as commits:
         list(iter(Maintenance(commits, stores_minutes=True).step, None))
 
-        assert not commits.snapshot().minutes_are_view
+        assert commits.snapshot().minutes_are_view == has_view
         for sql, row in expected(release)["queries"].items():
             assert answer(lake.Lake(commits), sql) == row, sql
 

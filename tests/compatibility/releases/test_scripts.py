@@ -11,7 +11,7 @@ from tests.support.processes import ROOT
 from tests.support.required import requires
 from tests.support.services.released_wheels import LATEST_RELEASE
 
-SCRIPTED_PAGES = ["deploy", "mappings", "operator/security", "reference/services", "tutorial"]
+SCRIPTED_PAGES = ["deploy", "mappings", "reference/services", "tutorial"]
 """These pipe, redirect or capture a command's output, as users' scripts do."""
 GUIDES = ["alarms", "arrays", "calls", "controls", "functions", "jobs", "steps"]
 """These show the function files, jobs and settings that users have copied."""

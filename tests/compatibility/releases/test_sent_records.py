@@ -1,4 +1,4 @@
-"""A receiver gets no row again whose record the latest release has written, and it gets all later rows."""
+"""A receiver gets no row again whose record 0.9.0 has written, and it gets all later rows."""
 
 from edgewater_server.alarms.exports import result_export, unsent_rows
 from tests.compatibility.releases.behaviour_probes import Version

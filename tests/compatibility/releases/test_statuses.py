@@ -14,8 +14,6 @@ from tests.support.data.statuses import parse_statuses
 from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES, RELEASES_FOLDER
 
 NAMEABLE_KINDS = ("agent", "alarms", "bridge", "engine", "gateway", "mapping", "worker")
-DROPPED_KEYS = {"upgrade_notes"}
-"""Today's services do not write these, and the latest release has a default for each."""
 
 
 def read_sample(release: str, folder: str) -> dict[str, Any]:
@@ -77,7 +75,7 @@ def test_problems_of_the_latest_release_read_as_they_did() -> None:
 def test_todays_statuses_keep_the_keys_that_the_latest_release_reads() -> None:
     for name, released in read_all_statuses(LATEST_RELEASE).items():
         written = parse_status(name, released).to_document()
-        assert {key for key, value in released.items() if value is not None} - DROPPED_KEYS <= written.keys()
+        assert {key for key, value in released.items() if value is not None} <= written.keys()
 
 
 @pytest.mark.parametrize("release", RELEASES)

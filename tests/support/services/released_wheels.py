@@ -15,7 +15,7 @@ from tests.support.processes import ROOT
 RELEASES_FOLDER = ROOT / "tests" / "compatibility" / "releases"
 RELEASES = tuple(sorted(path.parent.name for path in RELEASES_FOLDER.glob("*/expected.json")))
 """The commit of each release, which is also the name of its folder in tests/compatibility/releases."""
-LATEST_RELEASE = "fa8fc09e"
+LATEST_RELEASE = "12f93add"
 """The one release whose programs must keep working, and whose services may run beside today's."""
 WITHOUT_DEPLOYMENTS = ("7cdfd8e", "b4a9e3b")
 WITHOUT_REMOTE_UPGRADES = (*WITHOUT_DEPLOYMENTS, "ce631682")
