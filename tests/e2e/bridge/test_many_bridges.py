@@ -20,6 +20,7 @@ from tests.support.cases import extended_except
 from tests.support.forked import run
 from tests.support.processes import Product, edgewater
 from tests.support.services.released import released_program, run_by, runs_release
+from tests.support.services.released_wheels import LATEST_RELEASE
 from tests.support.services.servers import Services
 from tests.support.services.shards_chain import ShardsChain
 from tests.support.wait import DEADLINE_S, until
@@ -151,8 +152,8 @@ def test_bridges_get_whole_partitions_after_adding_as_many_as_status_advises(
 
 
 @pytest.mark.parametrize("services", ["embedded", pytest.param("real", marks=pytest.mark.extended)], indirect=True)
-def test_bridge_of_0_9_shares_whole_partitions_and_is_upgraded_in_place(services: Services, tmp_path: Path) -> None:
-    release = released_program("fa8fc09e")
+def test_released_bridge_shares_whole_partitions_and_is_upgraded_in_place(services: Services, tmp_path: Path) -> None:
+    release = released_program(LATEST_RELEASE)
     with ShardsChain(services, tmp_path, devices=20, options=(*OPTIONS, "--partitions", "4")) as chain:
         # The long session lets the upgraded process take its old place in the group.
         other = chain.start_process(run_by(chain.bridge_named("other", "--session-timeout-s", "15"), release))

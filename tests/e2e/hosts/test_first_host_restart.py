@@ -8,6 +8,7 @@ from tests.support.services.host_checks import check_each_row_once, check_resump
 from tests.support.services.host_cluster import HostCluster, host_cluster
 from tests.support.services.numbered_devices import NumberedAgent
 from tests.support.services.released import released_environment, released_program
+from tests.support.services.released_wheels import LATEST_RELEASE, released_wheel
 from tests.support.wait import DEADLINE_S, until
 
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(1500)]
@@ -77,10 +78,11 @@ def test_rows_and_alarms_come_once_and_the_alarms_return_on_default_settings(tmp
         restart_first_host(cluster)
 
 
-def test_further_host_of_0_9_stands_in_and_hands_the_alarms_back(tmp_path: Path) -> None:
-    release = released_program("fa8fc09e")
+def test_further_host_of_the_latest_release_stands_in_and_hands_the_alarms_back(tmp_path: Path) -> None:
+    release = released_program(LATEST_RELEASE)
     with host_cluster(tmp_path) as cluster:
         cluster.commit_often()
         cluster.hosts["b"].environment |= released_environment(release)
-        assert "0.9." in cluster.hosts["b"].run("edgewater --version")
+        released_version = released_wheel(LATEST_RELEASE).name.split("-")[1]
+        assert released_version in cluster.hosts["b"].run("edgewater --version")
         restart_first_host(cluster)

@@ -19,6 +19,7 @@ from tests.support.services.http_mappings import read_log
 from tests.support.services.mosquitto import Mosquitto
 from tests.support.services.mqtt_client import MqttClient
 from tests.support.services.released import released_program, run_by
+from tests.support.services.released_wheels import LATEST_RELEASE
 from tests.support.services.servers import EmbeddedLog
 from tests.support.wait import until
 
@@ -293,10 +294,10 @@ def test_two_owners_of_one_mqtt_session_are_reported(site: Site) -> None:
 
 
 @pytest.mark.extended
-def test_service_of_0_9_hands_over_to_a_current_standby_and_stands_by_for_it(site: Site) -> None:
+def test_released_service_hands_over_to_a_current_standby_and_stands_by_for_it(site: Site) -> None:
     old = site.start("old", NUMBERS + HOOK)
     assert old.terminate() == 0
-    run_by(old, released_program("fa8fc09e")).start().ready()
+    run_by(old, released_program(LATEST_RELEASE)).start().ready()
     wait_for_roles(old, numbers="alone", hook="alone")
     new = site.start("new", NUMBERS + HOOK)
     wait_for_roles(new, numbers="standby", hook="standby")
