@@ -16,14 +16,13 @@ def releases_with(file: str) -> list[Path]:
     return sorted(path.parent for path in RELEASES_FOLDER.glob(f"*/{file}"))
 
 
-def list_stack_cases(file: str, oldest: str) -> list[Any]:
+def list_stack_cases(file: str) -> list[Any]:
     """Return the releases with `file` as parameters of a test that starts services.
 
-    CI runs the oldest and the latest. Other tests open the samples of every release in CI.
+    CI runs only the latest. Other tests open the samples of every release in CI.
     """
-    in_ci = (oldest, LATEST_RELEASE)
     return [
-        pytest.param(release, id=release.name, marks=() if release.name in in_ci else pytest.mark.extended)
+        pytest.param(release, id=release.name, marks=() if release.name == LATEST_RELEASE else pytest.mark.extended)
         for release in releases_with(file)
     ]
 

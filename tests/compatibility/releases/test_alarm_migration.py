@@ -123,7 +123,7 @@ def list_events(messages: list[dict[str, str]]) -> list[tuple[str, str]]:
     return [(message["alarm"], message["event"]) for message in messages]
 
 
-@pytest.mark.parametrize("stack", list_stack_cases("alarms.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("stack", list_stack_cases("alarms.tar.xz"), indirect=True)
 def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once_a_year_later(stack: UpgradedStack) -> None:
     check_deliveries(stack, pause=timedelta(days=400))
 

@@ -13,7 +13,7 @@ from edgewater_server.alarms.controls.target_set import TargetSet
 from edgewater_server.alarms.definition.config import AlarmConfig
 from lake.commits import open_commits
 from tests.compatibility.releases.release_commands import query, running
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_controls_sample import (
     CONTROLS_UP,
     DATA,
@@ -93,6 +93,7 @@ def test_stored_controls_keep_their_state_when_each_takes_the_name_of_another():
     }
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("controls.tar.xz"), indirect=True)
 def test_only_the_pump_follows_the_alarm_until_a_person_releases_the_others():
     # These plugs have no will, so after the crash each wanted value is sent again, except for a person's On.
     with running(*CONTROLS_UP, ready="Ctrl-C ends"), connect_plugs() as commands:
@@ -123,6 +124,7 @@ def test_only_the_pump_follows_the_alarm_until_a_person_releases_the_others():
     assert query(REQUESTS)[: -len(released)] == RELEASED_REQUESTS
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("controls.tar.xz"), indirect=True)
 def test_panels_show_their_controls_the_track_and_the_rows_of_the_job(tmp_path):
     start_s = datetime(2025, 1, 14, tzinfo=UTC).timestamp()
     day = {"from": start_s, "to": start_s + 86_400}

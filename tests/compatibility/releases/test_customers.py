@@ -33,7 +33,7 @@ def test_results_of_the_job_are_read():
     assert query(PRICES) == HISTORY_PRICES
 
 
-@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz", oldest="f47f83a9"), indirect=True)
+@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz"), indirect=True)
 def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in_its_zone():
     with running(*UP, ready="Ctrl-C ends"):
         wait_for_rows(DAILY_TOTALS, [["ash-1", "2025-01-15", 3.0], *HISTORY_BY_DAY])
@@ -44,7 +44,7 @@ def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in
     assert all(FIRST_DAY < ts < FIRST_DAY + timedelta(hours=1) for _, ts in rows)
 
 
-@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz", oldest="f47f83a9"), indirect=True)
+@pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz"), indirect=True)
 def test_limited_viewer_sees_the_use_of_only_their_own_counter(tmp_path):
     night = {
         "from": datetime(2025, 1, 14, 22, tzinfo=UTC).timestamp(),

@@ -1,11 +1,15 @@
 """Test that a release's controller and devices continue. `write_deployment_sample.py` describes the sample."""
 
+from contextlib import closing
+
 import pytest
 
+from edgewater_server.controller.store import Store
 from tests.compatibility.releases.add_release import SECOND_DAY, build_shifted_clock
 from tests.compatibility.releases.release_commands import edgewater
 from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_deployment_sample import (
+    DEVICES,
     read_outputs,
     running_controller,
     running_devices,
@@ -27,6 +31,24 @@ def count_complete_revisions():
     return edgewater("deployments", "history", "boiler", "--dir", "data").count(" complete")
 
 
+@pytest.mark.parametrize(
+    ("release", "name", "complete", "active"),
+    [
+        pytest.param(release, name, complete, active, id=f"{release.name}-{name}")
+        for name, complete, active in (("deployments", [1, 2, 3], [4]), ("rollouts", [1], [2, 3]))
+        for release in releases_with(f"{name}.tar.xz")
+    ],
+)
+def test_store_of_the_controller_opens_with_its_rollouts_and_devices(release, name, complete, active, tmp_path):
+    with closing(Store(unpacked(release, name, tmp_path) / "data/controller")) as store:
+        revisions, devices = store.load_revisions(), store.load_devices()
+
+    assert sorted(revision.number for revision in revisions if revision.rollout.state == "complete") == complete
+    assert sorted(revision.number for revision in revisions if revision.rollout.is_active) == active
+    assert sorted(device.name for device in devices) == list(DEVICES)
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("release", releases_with("deployments.tar.xz"), ids=lambda release: release.name)
 def test_history_of_the_controller_is_read(release, tmp_path, monkeypatch):
     enter_sample(release, "deployments", tmp_path, monkeypatch)
@@ -35,7 +57,7 @@ def test_history_of_the_controller_is_read(release, tmp_path, monkeypatch):
 
 
 @pytest.mark.timeout(5 * DEADLINE_S)
-@pytest.mark.parametrize("release", list_stack_cases("deployments.tar.xz", oldest="ce631682"))
+@pytest.mark.parametrize("release", list_stack_cases("deployments.tar.xz"))
 def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(release, tmp_path, monkeypatch):
     enter_sample(release, "deployments", tmp_path, monkeypatch)
     with running_service("mqtt") as broker, running_devices(broker["port"]):
@@ -48,7 +70,7 @@ def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(re
             until(lambda: read_outputs() == [["old", 90, "sample"], ["old", 90, None]], what="the rollback")
 
 
-@pytest.mark.parametrize("release", list_stack_cases("rollouts.tar.xz", oldest="7dff7b80"))
+@pytest.mark.parametrize("release", list_stack_cases("rollouts.tar.xz"))
 def test_two_waiting_rollouts_complete_when_their_devices_return(release, tmp_path, monkeypatch):
     enter_sample(release, "rollouts", tmp_path, monkeypatch)
     with running_service("mqtt") as broker, running_controller(broker["port"]):

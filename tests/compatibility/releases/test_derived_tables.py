@@ -79,7 +79,7 @@ def test_no_table_of_a_release_is_computed_again_unless_its_macro_was_corrected(
     assert {name for name in stored if planned[name] != stored[name]} == corrected
 
 
-@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz", oldest="ce631682"), indirect=True)
+@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz"), indirect=True)
 def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_results(folder):
     """All readings of the sample have passed the retention age by now, including the one that no job has read."""
     with open_commits(folder / "data" / "lake") as commits:
@@ -93,7 +93,7 @@ def test_jobs_read_waiting_rows_before_retention_deletes_them_and_keep_frozen_re
         assert [rows_of(lake, sql)[0] for sql in RESULTS] == ONE_DAY_MORE
 
 
-@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz", oldest="ce631682"), indirect=True)
+@pytest.mark.parametrize("release", list_stack_cases("derived.tar.xz"), indirect=True)
 def test_dashboard_opens_with_its_panels_and_can_be_saved_again(folder):
     with running(folder, "console", "--port", "0") as console:
         url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]

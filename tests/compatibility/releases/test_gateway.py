@@ -20,7 +20,7 @@ def in_sample(request, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(request.param, "gateway", tmp_path))
 
 
-@pytest.mark.parametrize("in_sample", list_stack_cases("gateway.tar.xz", oldest="7dff7b80"), indirect=True)
+@pytest.mark.parametrize("in_sample", list_stack_cases("gateway.tar.xz"), indirect=True)
 def test_spooled_rows_of_children_arrive_once_and_the_function_continues_its_count():
     assert query(PICTURES) == list_expected_rows(1)
     call_and_deliver(3)

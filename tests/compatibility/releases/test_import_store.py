@@ -23,7 +23,7 @@ def test_released_imports_are_listed(release, tmp_path):
     ]
 
 
-@pytest.mark.parametrize("release", list_stack_cases("imports.tar.xz", oldest="ce631682"))
+@pytest.mark.parametrize("release", list_stack_cases("imports.tar.xz"))
 def test_released_imports_are_recognized_continued_and_undone(release, tmp_path):
     folder = unpacked(release, "imports", tmp_path)
     with edgewater.open(folder / "data") as lake, running(folder, "up", "--mqtt-port", "0", "--http-port", "0") as up:

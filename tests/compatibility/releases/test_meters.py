@@ -32,7 +32,7 @@ def folder(request, tmp_path, monkeypatch):
     return sample
 
 
-@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz", oldest="1c86a67c"), indirect=True)
+@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz"), indirect=True)
 def test_retained_message_is_delivered_and_the_job_continues():
     with running(*UP, ready="Ctrl-C ends"):
         message = subscribe.simple(RETAINED_TOPIC, hostname="127.0.0.1", port=read_mqtt_port())
@@ -51,7 +51,7 @@ def test_correction_is_not_applied_twice(folder):
     assert query("SELECT device, name, scale FROM edgewater_corrections") == [["meter-1", "energy", "1/2"]]
 
 
-@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz", oldest="1c86a67c"), indirect=True)
+@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz"), indirect=True)
 def test_new_correction_is_recorded_beside_the_old_one_which_still_refuses_a_repeat(folder):
     append_count(7, 66.0)
     late_hour = "--from", "2025-01-14T07:00Z", "--to", "2025-01-14T08:00Z"
@@ -62,7 +62,7 @@ def test_new_correction_is_recorded_beside_the_old_one_which_still_refuses_a_rep
     assert query("SELECT count(*), arg_max(row_count, after_transaction) FROM edgewater_corrections") == [[2, 1]]
 
 
-@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz", oldest="1c86a67c"), indirect=True)
+@pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz"), indirect=True)
 def test_panels_show_the_use_of_the_declared_meter_and_the_costs_of_the_job(tmp_path):
     day = {"from": DAY.timestamp(), "to": (DAY + timedelta(days=1)).timestamp()}
     with Product(tmp_path, "console", edgewater("console", "--dir", DATA.resolve(), "--port", "0")) as console:

@@ -158,7 +158,7 @@ def assert_jobs_continued(here: Lake) -> None:
     assert rows_of(here, "SELECT device, value FROM bills_late") == [("boiler-1", 98)]
 
 
-@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
     run(plant, "lake", "maintain", "--confirm-clock")  # The final table waits after such a long shutdown.
@@ -170,7 +170,7 @@ def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     assert_jobs_continued(here)
 
 
-@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_alarms_stay_open_and_the_unsent_message_is_sent_once(plant: Path, here: Lake) -> None:
     assert rows_of(here, ALARMS) == STORED_ALARMS
     assert rows_of(here, UNSENT) == [("5", "raised")]
@@ -212,7 +212,7 @@ def test_registry_keeps_its_entries_and_takes_changes(plant: Path, here: Lake) -
     assert rows_of(here, units) == [("east", "°C")]
 
 
-@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_import_sends_only_waiting_and_new_rows(plant: Path, embedded_mqtt: EmbeddedMqtt) -> None:
     with (plant / "plant.csv").open("a") as file:
         file.write("2025-01-16T13:00:00,boiler-1,98\n")
@@ -251,7 +251,7 @@ def test_imports_are_listed_but_cannot_be_undone_or_replaced(
     assert {decode_header(message)[0].device for message in bridge.accepted} == {"valve"}
 
 
-@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_console_users_sign_in_with_their_passwords_and_roles(plant: Path) -> None:
     with running(plant, "console", "--port", "0") as console:
         url = until(lambda: re.search(r"http://127\.0\.0\.1:\d+", console.tail()), what="the console's address")[0]
@@ -266,7 +266,7 @@ def test_console_users_sign_in_with_their_passwords_and_roles(plant: Path) -> No
                 assert browser.get("/api/overview").status_code == 200
 
 
-@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz", oldest="b4a9e3b"), indirect=True)
+@pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_up_continues_everything_in_the_folder_of_a_killed_release(plant: Path, here: Lake) -> None:
     (plant / "pager").mkdir()
     up = ("up", "hot.py", "means.sql", "totals.py", "--config", "edgewater.toml", "--mqtt-port", "0")

@@ -27,7 +27,7 @@ def in_sample(request, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(request.param, "project", tmp_path))
 
 
-@pytest.mark.parametrize("in_sample", list_stack_cases("project.tar.xz", oldest="a9dbad88"), indirect=True)
+@pytest.mark.parametrize("in_sample", list_stack_cases("project.tar.xz"), indirect=True)
 def test_project_continues_on_the_repaired_log_with_its_device_name_and_sibling_column():
     assert query(AIR_QUALITY) == list_expected_rows(1, 3)
     assert query(SKIPPED) == [["hall", "damaged"]]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import releases_with, unpacked
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
 from tests.compatibility.releases.write_controls_sample import connect_plugs, publish_tank, wait_for_control
 from tests.compatibility.releases.write_customers_sample import UP
 from tests.compatibility.releases.write_refusals_sample import ANSWERS, CONTROLS, STORED_CONTROLS, serve_erp
@@ -32,6 +32,7 @@ def test_refused_row_and_offline_control_are_read():
     assert {view["control"]: view["is_offline"] for view in views} == {"lamp": True, "pump": False}
 
 
+@pytest.mark.parametrize("in_sample", list_stack_cases("refusals.tar.xz"), indirect=True)
 def test_refused_row_is_reported_and_sent_again_and_the_time_of_set_for_has_run_out(monkeypatch):
     with serve_erp() as (url, accepted):
         monkeypatch.setenv("ERP_HOOK", url)

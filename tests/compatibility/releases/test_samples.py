@@ -128,7 +128,7 @@ def test_released_log_has_every_record_and_committed_offset_and_accepts_more(rel
     assert found[-1].offset >= wanted["end"]
 
 
-@pytest.mark.parametrize("release", list_stack_cases("expected.json", oldest="7cdfd8e"), indirect=True)
+@pytest.mark.parametrize("release", list_stack_cases("expected.json"), indirect=True)
 def test_released_stack_delivers_its_backlog_once_and_can_move_shards(release: Path, tmp_path: Path) -> None:
     data, wanted = tmp_path / "data", expected(release)
     for kind in ("lake", "log"):

@@ -49,7 +49,7 @@ def test_outbox_opens_with_the_rows_of_its_unconfirmed_batch(release, tmp_path):
     assert [(row["name"], row["value"]) for row in decode_rows(batch.body, batch.rows)] == [("energy", 2.0)]
 
 
-@pytest.mark.parametrize("release", list_stack_cases("unattended.tar.xz", oldest="51d716c7"))
+@pytest.mark.parametrize("release", list_stack_cases("unattended.tar.xz"))
 def test_last_good_versions_start_the_replay_adds_no_row_and_the_call_is_repeated(release, tmp_path, monkeypatch):
     monkeypatch.chdir(unpacked(release, "unattended", tmp_path))
     move_versions_to(Path.cwd())

@@ -14,6 +14,7 @@ from packaging.version import Version
 from edge_agent.install.paths import InstallLayout, user_layout
 from edgewater.protocol.batch_to_rows import decode_rows
 from edgewater.protocol.wire import batch_body, decode_header
+from tests.support.cases import extended_except
 from tests.support.fakes.acknowledger import Acknowledger
 from tests.support.fakes.fake_systemd import FakeSystemd
 from tests.support.processes import ROOT
@@ -24,8 +25,6 @@ from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES, rel
 from tests.support.services.servers import EmbeddedMqtt
 from tests.support.wait import until
 
-RELEASES_IN_CI = ("7cdfd8e", LATEST_RELEASE)
-"""The oldest launcher and the newest."""
 FUNCTION = """
 import itertools
 
@@ -43,10 +42,7 @@ def boiler():
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "commit",
-    [pytest.param(commit, marks=() if commit in RELEASES_IN_CI else pytest.mark.extended) for commit in RELEASES],
-)
+@pytest.mark.parametrize("commit", extended_except(RELEASES, LATEST_RELEASE))
 def test_installed_device_upgrades_and_downgrades_without_losing_rows(commit: str, tmp_path: Path) -> None:
     """The release's launcher starts the current agent and passes its trial. The current `upgrade` then reinstalls the
     release. Each version delivers the backlog that the previous one left.
