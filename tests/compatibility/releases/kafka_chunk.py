@@ -6,11 +6,19 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from edgewater.system.clock import ManualClock
-from stream_jobs.ingest.mappings.definition.config import parse_mappings
-from stream_jobs.ingest.mappings.kafka_source.checkpoints import ChunkPlan
-from stream_jobs.ingest.mappings.kafka_source.reader import KafkaMapping
-from stream_jobs.ingest.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
-from stream_jobs.ingest.mappings.settings import MappingSettings
+
+try:
+    from stream_jobs.ingest.mappings.definition.config import parse_mappings
+    from stream_jobs.ingest.mappings.kafka_source.checkpoints import ChunkPlan
+    from stream_jobs.ingest.mappings.kafka_source.reader import KafkaMapping
+    from stream_jobs.ingest.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+    from stream_jobs.ingest.mappings.settings import MappingSettings
+except ModuleNotFoundError:  # Releases up to 0.10 have these paths.
+    from stream_jobs.mappings.definition.config import parse_mappings
+    from stream_jobs.mappings.kafka_source.checkpoints import ChunkPlan
+    from stream_jobs.mappings.kafka_source.reader import KafkaMapping
+    from stream_jobs.mappings.message_handler import DeadLetterEncoder, MappingMessageHandler
+    from stream_jobs.mappings.settings import MappingSettings
 
 AT_MS = 1_790_000_000_000
 

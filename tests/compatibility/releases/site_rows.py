@@ -4,8 +4,12 @@ import json
 import sys
 from pathlib import Path
 
-from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
-from stream_jobs.ingest.mappings.definition.config import parse_mappings
+try:
+    from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+    from stream_jobs.ingest.mappings.definition.config import parse_mappings
+except ModuleNotFoundError:  # Releases up to 0.10 have these paths.
+    from stream_jobs.mappings.decoding.decode import MessageDecoder
+    from stream_jobs.mappings.definition.config import parse_mappings
 
 
 def decode_site(tables, messages):

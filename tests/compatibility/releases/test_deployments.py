@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from edgewater_server.controller.store import Store
+from edgewater_server.fleet.controller.store import Store
 from tests.compatibility.releases.add_release import SECOND_DAY, build_shifted_clock
 from tests.compatibility.releases.release_commands import edgewater
 from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked

@@ -28,7 +28,7 @@ IMPORT_ALL = """
 import sys
 from pathlib import Path
 import edgewater.file_formats.reading.code_page_detection
-from stream_jobs.ingest.mappings.history.mapped_file import open_line_protocol, open_mapped_file
+from stream_jobs.mappings.history.mapped_file import open_line_protocol, open_mapped_file
 from tests.support.fakes.import_harness import MemoryImportHarness
 from tests.support.fakes.replay_harness import Site
 
@@ -40,6 +40,7 @@ for path in map(Path, sys.argv[1:]):
     if path.name in ("western.csv", "marked.csv", "plain.csv"):
         assert Site(path.parent, path.name, time="time").run().rows
 """
+"""The release runs this, so it has that release's module paths."""
 
 
 class Case(NamedTuple):

@@ -19,17 +19,6 @@ from pathlib import Path
 from unittest import mock
 
 import msgspec
-from edgewater_server.ca.authority import CertificateAuthority
-from edgewater_server.ca.given_hosts import record_given_host
-from edgewater_server.ca.host_list import publish_hosts
-from edgewater_server.ca.https_server import CaServer
-from edgewater_server.ca.sensor_passwords import add_sensor
-from edgewater_server.ca.server_certificate import CaServerCertificate
-from edgewater_server.ca.settings import CaSettings
-from edgewater_server.ca.stack_ca import open_stack_ca
-from edgewater_server.hosts import host_files
-from edgewater_server.hosts.ca_client import ask_ca
-from edgewater_server.hosts.joining import join_cluster
 
 from edge_agent.enrollment.client import enroll
 from edgewater.system.shared_files import last_good_files
@@ -40,6 +29,31 @@ from lake.commits import open_commits
 from stream_jobs.cluster.digests import OWN_FILE, ProjectDigests, write_digests
 from stream_jobs.cluster.hosts import DIRECTORY_VARIABLE
 from stream_jobs.cluster.lake_digests import store_own_digests
+
+try:
+    from edgewater_server.fleet.ca.authority import CertificateAuthority
+    from edgewater_server.fleet.ca.given_hosts import record_given_host
+    from edgewater_server.fleet.ca.host_list import publish_hosts
+    from edgewater_server.fleet.ca.https_server import CaServer
+    from edgewater_server.fleet.ca.sensor_passwords import add_sensor
+    from edgewater_server.fleet.ca.server_certificate import CaServerCertificate
+    from edgewater_server.fleet.ca.settings import CaSettings
+    from edgewater_server.fleet.ca.stack_ca import open_stack_ca
+    from edgewater_server.stack.hosts import host_files
+    from edgewater_server.stack.hosts.ca_client import ask_ca
+    from edgewater_server.stack.hosts.joining import join_cluster
+except ModuleNotFoundError:  # Releases up to 0.10 have these paths.
+    from edgewater_server.ca.authority import CertificateAuthority
+    from edgewater_server.ca.given_hosts import record_given_host
+    from edgewater_server.ca.host_list import publish_hosts
+    from edgewater_server.ca.https_server import CaServer
+    from edgewater_server.ca.sensor_passwords import add_sensor
+    from edgewater_server.ca.server_certificate import CaServerCertificate
+    from edgewater_server.ca.settings import CaSettings
+    from edgewater_server.ca.stack_ca import open_stack_ca
+    from edgewater_server.hosts import host_files
+    from edgewater_server.hosts.ca_client import ask_ca
+    from edgewater_server.hosts.joining import join_cluster
 
 SETTINGS = """\
 [project]

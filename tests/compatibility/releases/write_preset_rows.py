@@ -7,8 +7,12 @@ import json
 from pathlib import Path
 from typing import Any
 
-from stream_jobs.mappings.decoding.decode import MessageDecoder
-from stream_jobs.mappings.definition.config import parse_mappings
+try:
+    from stream_jobs.ingest.mappings.decoding.decode import MessageDecoder
+    from stream_jobs.ingest.mappings.definition.config import parse_mappings
+except ModuleNotFoundError:  # Releases up to 0.10 have these paths.
+    from stream_jobs.mappings.decoding.decode import MessageDecoder
+    from stream_jobs.mappings.definition.config import parse_mappings
 
 RECEIVED_US = 1_790_000_000_000_000
 AT = "2026-01-02T03:04:05Z"
