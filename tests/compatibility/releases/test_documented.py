@@ -12,6 +12,7 @@ import shlex
 import subprocess
 import sys
 import tomllib
+from annotationlib import Format
 from pathlib import Path
 from typing import Any
 
@@ -99,7 +100,7 @@ def test_every_documented_command_line_parses(capsys: pytest.CaptureFixture[str]
 def _incompatibility(documented: str, function: Any) -> str:
     """Return why a call that fitted the arguments `documented` would not fit `function`, or an empty string."""
     (definition,) = ast.parse(f"def documented{documented}: pass").body
-    old, signature = definition.args, inspect.signature(function)
+    old, signature = definition.args, inspect.signature(function, annotation_format=Format.STRING)
     positional = [argument.arg for argument in (*old.posonlyargs, *old.args)]
     if [*signature.parameters][: len(positional)] != positional:
         return f"it takes {signature}"

@@ -19,6 +19,7 @@ import shlex
 import subprocess
 import sys
 import tomllib
+from annotationlib import Format
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -97,7 +98,7 @@ def format_arguments(function: Any, manual: str) -> str:
     Optional keyword-only arguments that the manual never names are internal, and are left out.
     """
     parameters = []
-    for parameter in inspect.signature(function).parameters.values():
+    for parameter in inspect.signature(function, annotation_format=Format.STRING).parameters.values():
         is_optional = parameter.default is not parameter.empty
         is_named = f"{parameter.name}=" in manual or f"`{parameter.name}`" in manual
         if is_named or not is_optional or parameter.kind != parameter.KEYWORD_ONLY:
