@@ -1,12 +1,15 @@
 """Unpack the samples of a release, and query their lakes."""
 
 import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import lake
+from tests.support.processes import Product, edgewater
 from tests.support.services.released_wheels import LATEST_RELEASE, RELEASES_FOLDER
 from tests.support.wait import until
 
@@ -33,6 +36,20 @@ def unpacked(release: Path, kind: str, target: Path) -> Path:
         safely = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # not in Debian 12's Python
         archive.extractall(target, **safely)  # noqa: S202 - an archive of our own
     return target / kind
+
+
+@contextmanager
+def running_up(*words: str, **variables: str) -> Iterator[None]:
+    """Run the `up` command `words` in the current folder. It is forked, which saves the imports of each service."""
+    with Product(Path.cwd(), "up", edgewater(*words), environment=variables) as up:
+        try:
+            until(lambda: "Ctrl-C ends" in up.stderr_path.read_text("utf-8") or not up.alive, what="the stack to run")
+            assert up.alive
+            yield
+        except (AssertionError, SystemExit) as error:
+            error.add_note(up.tail())
+            raise
+        assert up.terminate() == 0, up.tail()
 
 
 def rows_of(here: lake.Lake, sql: str) -> list[tuple[Any, ...]]:

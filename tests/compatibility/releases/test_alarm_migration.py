@@ -123,11 +123,26 @@ def list_events(messages: list[dict[str, str]]) -> list[tuple[str, str]]:
     return [(message["alarm"], message["event"]) for message in messages]
 
 
-@pytest.mark.parametrize("stack", list_stack_cases("alarms.tar.xz"), indirect=True)
+@pytest.mark.parametrize("release", releases_with("alarms.tar.xz"), ids=lambda release: release.name)
+def test_alarms_are_listed_with_their_states(release: Path, tmp_path: Path) -> None:
+    with open_commits(unpacked(release, "alarms", tmp_path) / "data/lake") as lake:
+        alarms = list_alarms(lake.snapshot(), STOPPED_AT - timedelta(days=1))
+
+    assert sorted((row["alarm"], row["rule"], row["state"]) for row in alarms) == [
+        (1, "too hot", "raised"),
+        (2, "door open", "ended"),
+        (3, "silent", "raised"),
+        (4, "service due", "raised"),
+        (5, "pressure", "raised"),
+    ]
+
+
+@pytest.mark.extended
 def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once_a_year_later(stack: UpgradedStack) -> None:
     check_deliveries(stack, pause=timedelta(days=400))
 
 
+@pytest.mark.parametrize("stack", list_stack_cases("alarms.tar.xz"), indirect=True)
 def test_unsent_messages_and_the_ends_of_open_alarms_are_delivered_once(stack: UpgradedStack) -> None:
     check_deliveries(stack, pause=timedelta(minutes=1))
 

@@ -12,8 +12,8 @@ import pytest
 from edgewater_server.alarms.controls.target_set import TargetSet
 from edgewater_server.alarms.definition.config import AlarmConfig
 from lake.commits import open_commits
-from tests.compatibility.releases.release_commands import query, running
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_controls_sample import (
     CONTROLS_UP,
     DATA,
@@ -96,7 +96,7 @@ def test_stored_controls_keep_their_state_when_each_takes_the_name_of_another():
 @pytest.mark.parametrize("in_sample", list_stack_cases("controls.tar.xz"), indirect=True)
 def test_only_the_pump_follows_the_alarm_until_a_person_releases_the_others():
     # These plugs have no will, so after the crash each wanted value is sent again, except for a person's On.
-    with running(*CONTROLS_UP, ready="Ctrl-C ends"), connect_plugs() as commands:
+    with running_up(*CONTROLS_UP), connect_plugs() as commands:
         Path("edgewater.toml").write_text(SETTINGS_WITH_SPARE)
         publish_tank("level", 1.5)
         wait_for_controls(

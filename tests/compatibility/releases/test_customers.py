@@ -7,8 +7,8 @@ import httpx2
 import pytest
 
 from tests.compatibility.releases.add_release import FIRST_DAY
-from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_customers_sample import (
     DAILY_TOTALS,
     DATA,
@@ -35,7 +35,7 @@ def test_results_of_the_job_are_read():
 
 @pytest.mark.parametrize("in_sample", list_stack_cases("customers.tar.xz"), indirect=True)
 def test_journaled_messages_arrive_once_with_their_time_and_the_job_continues_in_its_zone():
-    with running(*UP, ready="Ctrl-C ends"):
+    with running_up(*UP):
         wait_for_rows(DAILY_TOTALS, [["ash-1", "2025-01-15", 3.0], *HISTORY_BY_DAY])
         wait_for_rows(PRICES, [["ash-1", "later", 3], *HISTORY_PRICES])
 

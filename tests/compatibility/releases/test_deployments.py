@@ -70,6 +70,7 @@ def test_interrupted_rollout_completes_with_its_values_and_can_be_rolled_back(re
             until(lambda: read_outputs() == [["old", 90, "sample"], ["old", 90, None]], what="the rollback")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("release", list_stack_cases("rollouts.tar.xz"))
 def test_two_waiting_rollouts_complete_when_their_devices_return(release, tmp_path, monkeypatch):
     enter_sample(release, "rollouts", tmp_path, monkeypatch)

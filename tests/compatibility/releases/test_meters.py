@@ -7,8 +7,8 @@ import httpx2
 import pytest
 from paho.mqtt import subscribe
 
-from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_customers_sample import DATA, UP
 from tests.compatibility.releases.write_meters_sample import (
     CORRECTION,
@@ -34,7 +34,7 @@ def folder(request, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("folder", list_stack_cases("meters.tar.xz"), indirect=True)
 def test_retained_message_is_delivered_and_the_job_continues():
-    with running(*UP, ready="Ctrl-C ends"):
+    with running_up(*UP):
         message = subscribe.simple(RETAINED_TOPIC, hostname="127.0.0.1", port=read_mqtt_port())
         append_count(7, 33.0)
         wait_for_rows(COSTS, [["meter-1", 25.0]])

@@ -88,7 +88,9 @@ def _lands(chain: Chain, services: Services) -> None:
     assert not (unstored := chain.list_missing_rows()), unstored
 
 
-@pytest.mark.parametrize("released", [("agent", "worker"), ("bridge",)], ids="-".join)
+@pytest.mark.parametrize(
+    "released", [("agent", "worker"), pytest.param(("bridge",), marks=pytest.mark.extended)], ids="-".join
+)
 def test_mixed_version_pipeline_stores_each_row_once(old: Path, released: tuple[str, ...], tmp_path: Path) -> None:
     """This covers old agents with a new bridge and an old worker, and the opposite."""
     with _mixed(tmp_path, old, released) as chain:

@@ -158,6 +158,7 @@ def assert_jobs_continued(here: Lake) -> None:
     assert rows_of(here, "SELECT device, value FROM bills_late") == [("boiler-1", 98)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     add_reading(plant, "boiler-1", 98, hour=13)
@@ -170,6 +171,7 @@ def test_jobs_continue_from_their_stored_state(plant: Path, here: Lake) -> None:
     assert_jobs_continued(here)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("plant", list_stack_cases("plant.tar.xz"), indirect=True)
 def test_alarms_stay_open_and_the_unsent_message_is_sent_once(plant: Path, here: Lake) -> None:
     assert rows_of(here, ALARMS) == STORED_ALARMS

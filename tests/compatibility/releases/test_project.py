@@ -13,8 +13,8 @@ from lake.commits import open_commits
 from lake.damage.reports import read_reports
 from lake.tables.file_checksums import WRONG_CHECKSUM
 from tests.compatibility.releases.add_release import DAY_AFTER_JUMP, FIRST_DAY
-from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_project_sample import AIR_QUALITY, UP, list_expected_rows
 
 LOSSES = "SELECT table_name, row_count, problem FROM edgewater_losses ORDER BY repaired_at"
@@ -32,7 +32,7 @@ def test_project_continues_on_the_repaired_log_with_its_device_name_and_sibling_
     assert query(AIR_QUALITY) == list_expected_rows(1, 3)
     assert query(SKIPPED) == [["hall", "damaged"]]
 
-    with running(*UP, ready="Ctrl-C ends"):
+    with running_up(*UP):
         wait_for_rows(AIR_QUALITY, list_expected_rows(1, 3, 4))
     assert query(AIR_QUALITY) == list_expected_rows(1, 3, 4)
     assert query(SKIPPED) == [["hall", "damaged"]]

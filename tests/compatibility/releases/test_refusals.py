@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_controls_sample import connect_plugs, publish_tank, wait_for_control
 from tests.compatibility.releases.write_customers_sample import UP
 from tests.compatibility.releases.write_refusals_sample import ANSWERS, CONTROLS, STORED_CONTROLS, serve_erp
@@ -33,19 +33,17 @@ def test_refused_row_and_offline_control_are_read():
 
 
 @pytest.mark.parametrize("in_sample", list_stack_cases("refusals.tar.xz"), indirect=True)
-def test_refused_row_is_reported_and_sent_again_and_the_time_of_set_for_has_run_out(monkeypatch):
-    with serve_erp() as (url, accepted):
-        monkeypatch.setenv("ERP_HOOK", url)
-        with running(*UP, ready="Ctrl-C ends"), connect_plugs() as commands:
-            publish_tank("level", 1.5)
-            wait_for_rows("SELECT count(*) FROM readings WHERE name = 'level'", [[2]])
-            wait_for_control("pump", state="problem", wanted="off", reported="off")
-            assert "which is its `set_for`" in run("controls").stdout
-            assert set(commands["pump"]) == {"OFF"}
+def test_refused_row_is_reported_and_sent_again_and_the_time_of_set_for_has_run_out():
+    with serve_erp() as (url, accepted), running_up(*UP, ERP_HOOK=url), connect_plugs() as commands:
+        publish_tank("level", 1.5)
+        wait_for_rows("SELECT count(*) FROM readings WHERE name = 'level'", [[2]])
+        wait_for_control("pump", state="problem", wanted="off", reported="off")
+        assert "which is its `set_for`" in run("controls").stdout
+        assert set(commands["pump"]) == {"OFF"}
 
-            until(lambda: "has refused 1 exported row" in run("status").stdout, what="the warning", poll_s=1)
-            assert accepted == []
-            assert run("alarms", "resend", "erp").returncode == 0
-            wait_for_rows(ANSWERS, [[False, 2]])
+        until(lambda: "has refused 1 exported row" in run("status").stdout, what="the warning", poll_s=1)
+        assert accepted == []
+        assert run("alarms", "resend", "erp").returncode == 0
+        wait_for_rows(ANSWERS, [[False, 2]])
 
     assert accepted == ["A-2"]

@@ -10,8 +10,8 @@ import pytest
 from edgewater.protocol.batch_to_rows import decode_rows
 from stream_jobs.ingest.mappings.outbox.files import OutboxFiles
 from stream_jobs.ingest.mappings.outbox.records import merge_chain
-from tests.compatibility.releases.release_commands import query, running, wait_for_rows
-from tests.compatibility.releases.samples import list_stack_cases, releases_with, unpacked
+from tests.compatibility.releases.release_commands import query, wait_for_rows
+from tests.compatibility.releases.samples import list_stack_cases, releases_with, running_up, unpacked
 from tests.compatibility.releases.write_unattended_sample import (
     ENERGY,
     FILES,
@@ -57,7 +57,7 @@ def test_last_good_versions_start_the_replay_adds_no_row_and_the_call_is_repeate
         Path(name).write_text("broken (")
     wait_for_repeats(1)
 
-    with running(*UNATTENDED_UP, ready="Ctrl-C ends"):
+    with running_up(*UNATTENDED_UP):
         # The journal is replayed first, so a duplicate would be stored before this row.
         publish_energy(4.0)
         wait_for_rows("SELECT max(value) FROM readings WHERE name = 'energy'", [[4.0]])
