@@ -17,7 +17,7 @@ def apply_heard_names(target: Target, names: Sequence[str], now_s: float) -> Non
     """Follow the device's spellings, of which the newest is first. Call this after applying the demands."""
     record, template = target.record, target.control.mqtt
     usable = [name for name in names if DEVICE_FIELD in template and fill_command_topic(template, name)]
-    target.spellings = sorted(usable)
+    target.contact.spellings = sorted(usable)
     # Two spellings may be two machines, so the commands stay with the one that has had them.
     if not usable or (record.topic_name or record.device) in usable:
         return

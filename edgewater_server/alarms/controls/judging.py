@@ -80,7 +80,7 @@ def _apply(request: ControlRequest, target: Target, now_s: float) -> None:
     record.boots = ""
     record.on_ended_s = 0.0
     target.reset_set_time()
-    target.end_hand()
+    target.end_manual_value()
 
     if request.value != AUTO:
         record.hand = control.parse_value(request.value)

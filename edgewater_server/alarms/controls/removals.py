@@ -7,7 +7,6 @@ Limits: off gets one attempt, and none if the service stops first.
 """
 
 import copy
-import math
 from collections.abc import Collection, Mapping
 
 import msgspec
@@ -56,7 +55,7 @@ class Removals:
     def add(self, control: Control, record: TargetRecord, now_s: float) -> None:
         """Have off sent once. The target is not stored, so it gets a copy of the record."""
         target = Target(control, copy.copy(record))
-        target.end_hand()
+        target.end_manual_value()
         target.record.wanted, target.record.source = OFF, Source.DEFAULT
         target.clear_confirmation(now_s)
         self.targets.setdefault(target.key, target)
@@ -76,13 +75,17 @@ class Removals:
                 if key not in active and _describe_off(target) not in commands
             }
 
-    def take_finished(self) -> dict[TargetKey, str]:
-        """Drop the targets whose attempt has ended. Return why each may have failed, or "" if it has not."""
-        finished = {}
+    def take_finished(self) -> dict[TargetKey, str | None]:
+        """Drop the targets whose attempt has ended. Return why each may have failed, or None if it has not."""
+        finished: dict[TargetKey, str | None] = {}
         for key, target in list(self.targets.items()):
-            if target.round.failure or target.round.done_s < math.inf:
-                del self.targets[key]
-                finished[key] = target.round.failure or ("the device is offline" if target.record.is_offline else "")
+            if target.round.failure is not None:
+                finished[key] = target.round.failure.reason
+            elif target.round.done_s is not None:
+                finished[key] = "the device is offline" if target.record.is_offline else None
+            else:
+                continue
+            del self.targets[key]
         return finished
 
 

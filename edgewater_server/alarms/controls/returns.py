@@ -5,7 +5,7 @@ retries would undo the button of a relay that reports only changes. A person's O
 shows whether it still has it. Returns and reports reach the service on two paths, so their own times give their order.
 
 A target keeps `is_settled` through a will and a return, so neither starts retries. For `force` and off, a return clears
-the confirmation instead. `is_owed` marks a held On and the one command, and `resent_s` is when that command was sent.
+the confirmation instead. `is_owed` marks a held On and a pending resend, which is that one command, sent at `resent_s`.
 A function has no will, so its run is checked before each retry of an On.
 
 Another value is the boot state if it arrived between `doubted_s`, a second before the return, and `resent_s`, and no
@@ -19,8 +19,9 @@ import json
 from typing import NamedTuple
 
 from .reports import confirms
+from .rounds import DifferenceCheck, Sent
 from .tables import TargetRecord, Value
-from .target import EARLY_S, Target
+from .target import EARLY_S, Outage, Target
 
 BOOTS_MAX = 3
 _BOOTS_WITHIN_S = 600.0
@@ -42,10 +43,10 @@ class Presence(NamedTuple):
 
 def apply_presence(target: Target, presence: Presence | None, now_s: float) -> None:
     """Note whether the device is offline, or has returned. With None, it does not say."""
-    record = target.record
-    target.online_since_s = presence.since_s if presence and presence.is_online and presence.has_will else None
-    target.is_cached = presence is not None and presence.is_cached
-    if target.control.mqtt and (presence or not target.is_unheard):
+    record, contact = target.record, target.contact
+    contact.online_since_s = presence.since_s if presence and presence.is_online and presence.has_will else None
+    contact.is_cached = presence is not None and presence.is_cached
+    if target.control.mqtt and (presence or contact.outage is not Outage.MAPPING):
         record.has_will = presence is not None and presence.has_will
 
     if presence and presence.returned_s > record.returned_s + _JITTER_S:
@@ -53,7 +54,7 @@ def apply_presence(target: Target, presence: Presence | None, now_s: float) -> N
         _note_announced_return(target, now_s)
     if presence and not presence.is_online and not record.is_offline:
         _hold_on(target, presence.since_s, now_s)
-    target.hand_over_on(now_s)
+    target.end_redundant_on(now_s)
 
     record.is_offline = presence is not None and not presence.is_online
     if record.is_offline and record.wanted is not None:
@@ -86,9 +87,12 @@ def note_crash(target: Target, now_s: float) -> None:
 
 def note_start(target: Target, now_s: float) -> None:
     """Note that the service may have missed a boot. Call this after judging the reports from before its start."""
-    if target.wants_persons_on:
-        target.attempted_s = min(target.attempted_s, now_s)  # The next report is newer than any attempt.
-        _hold_on(target, now_s, now_s)
+    if not target.wants_persons_on:
+        return
+
+    if (sent_s := target.find_attempt_bound_s(now_s)) is not None:
+        target.attempted_s = sent_s  # The next report is newer than any attempt.
+    _hold_on(target, now_s, now_s)
 
 
 def _note_return(target: Target, since_s: float, now_s: float) -> None:
@@ -102,7 +106,7 @@ def _note_return(target: Target, since_s: float, now_s: float) -> None:
     elif target.wants_safe_value:
         target.clear_confirmation(now_s)
     else:
-        _doubt(target, since_s, now_s)
+        _mark_value_unknown(target, since_s, now_s)
 
 
 def _hold_on(target: Target, since_s: float, now_s: float) -> None:
@@ -111,21 +115,23 @@ def _hold_on(target: Target, since_s: float, now_s: float) -> None:
     if not target.wants_persons_on or record.is_changed_at_device:
         return
 
-    if not record.is_settled and target.round.delivered_s <= since_s + EARLY_S:
+    if not record.is_settled and target.round.may_be_delivered_by(since_s + EARLY_S):
         record.is_settled = True  # `waiting_since_s` stays, so that the missing confirmation becomes a problem.
         record.settled_s = since_s
-        _doubt(target, since_s, now_s)
+        _mark_value_unknown(target, since_s, now_s)
     elif record.is_settled and target.control.repeat_s:
-        _doubt(target, since_s, now_s)
+        _mark_value_unknown(target, since_s, now_s)
 
 
-def _doubt(target: Target, since_s: float, now_s: float) -> None:
-    """Owe the device one command, or hold a person's On. Its reports count from `since_s`."""
+def _mark_value_unknown(target: Target, since_s: float, now_s: float) -> None:
+    """Have the value resent once, or hold a person's On. The device's reports count from `since_s`."""
     record, control = target.record, target.control
     record.doubted_s = max(record.doubted_s, since_s) if target.is_on_held else since_s
     record.is_owed = True
     record.resent_s = 0.0
-    target.round.is_answer = target.round.is_run_checked = False
+    target.round.is_resend = False
+    if target.round.checks.difference is DifferenceCheck.DONE:
+        target.round.checks.difference = DifferenceCheck.NOT_ASKED
 
     if control.confirm or (target.wants_persons_on and (control.call or control.repeat_s)):
         record.unreported_since_s = record.unreported_since_s or now_s
@@ -138,7 +144,7 @@ def apply_report(target: Target, value: Value, arrived_s: float, now_s: float, *
     record = target.record
     is_wanted = record.wanted is not None and confirms(target.control, record.wanted, value)
     is_difference = record.is_settled and not is_wanted and arrived_s >= record.settled_s
-    if is_difference and arrived_s <= target.judged_s and value == record.reported:
+    if is_difference and target.reports.is_judged(arrived_s) and value == record.reported:
         return True
     if is_difference and record.is_offline and now_s - arrived_s < EARLY_S:
         return False  # Its return may be on the way.
@@ -153,7 +159,7 @@ def apply_report(target: Target, value: Value, arrived_s: float, now_s: float, *
         return False
     elif is_wanted and is_live and arrived_s > max(record.doubted_s, record.returned_s - EARLY_S):
         _note_kept_value(target)
-    target.judged_s = arrived_s
+    target.reports.judged_s = arrived_s
     return True
 
 
@@ -173,32 +179,34 @@ def _note_kept_value(target: Target) -> None:
     record = target.record
     record.unreported_since_s = 0.0
     if target.is_on_held:
-        target.clear_doubt()
-    elif not (record.is_owed and target.is_cached):  # A gateway's report of the real boot state may still follow.
+        target.forget_return()
+    elif not (record.is_owed and target.contact.is_cached):  # A gateway may still report the real boot state.
         record.doubted_s = 0.0
 
 
 def note_success(target: Target, run: str, now_s: float) -> None:
     """Apply an attempt of this round that is done. `run` is that of the function that has got it."""
     record, current = target.record, target.round
-    current.done_s = min(current.done_s, now_s)
+    current.done_s = now_s if current.done_s is None else min(current.done_s, now_s)
     if target.control.confirm or (target.wants_persons_on and record.is_settled):
         if target.control.call:
             _note_run(target, run, now_s)
         return
 
     if not record.is_settled:
+        assert current.started_s is not None, "only a new round ends a confirmation"
         record.settled_s = current.started_s
     if not record.is_owed:
         target.settle()
-        target.clear_doubt()
+        target.forget_return()
     record.run = run
 
 
-def note_answer(target: Target) -> None:
+def note_resend(target: Target) -> None:
     """Note that the latest attempt was the one command for a return."""
     record = target.record
-    target.round.is_answer = record.is_owed = False
+    assert not isinstance(target.attempted_s, Sent), "this round has had an attempt"
+    target.round.is_resend = record.is_owed = False
     record.resent_s = target.attempted_s
     if _may_have_booted(record):
         record.boots = json.dumps([*_list_boots(record), record.resent_s][-BOOTS_MAX:])
@@ -206,9 +214,9 @@ def note_answer(target: Target) -> None:
 
 def note_checked_run(target: Target, run: str, now_s: float) -> None:
     """Apply the function's present run, which a check has found."""
-    if run != target.last_run and not target.record.is_settled:
+    if run != target.contact.last_run and not target.record.is_settled:
         _hold_on(target, now_s, now_s)
-    target.last_run = run
+    target.contact.last_run = run
     if target.record.is_settled:  # Storing the run of an On that has never arrived would let that run confirm it.
         _note_run(target, run, now_s)
 
@@ -221,7 +229,7 @@ def _note_run(target: Target, run: str, now_s: float) -> None:
 
     if target.is_on_held and not target.control.confirm:
         if record.run == run:
-            target.clear_doubt()
+            target.forget_return()
         else:
             target.end_lost_on(now_s)
     record.run = run

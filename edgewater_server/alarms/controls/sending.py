@@ -18,9 +18,10 @@ from edgewater.system.backoff import Backoff
 from edgewater.system.clock import Clock
 from stream_jobs.jobs.state_store import StateTakenError
 
-from .returns import is_restarting, note_answer, note_checked_run, note_success, was_restarted
+from .returns import is_restarting, note_checked_run, note_resend, note_success, was_restarted
+from .rounds import DifferenceCheck, Failure, Round, Sent
 from .tables import format_value
-from .target import DEADLINE_S, REPORT_WAIT_S, Round, Target, Withheld
+from .target import DEADLINE_S, REPORT_WAIT_S, Outage, Target, Withheld
 from .transport import ControlTransport, RunResult, SendOutcome, SendResult
 from .wanted import TargetKey
 
@@ -41,7 +42,8 @@ class _Attempt(NamedTuple):
 
 class _Check(NamedTuple):
     round: Round
-    was_wanted: bool
+    difference: DifferenceCheck
+    """The round's state when the check began."""
     result: Future[RunResult]
 
 
@@ -96,40 +98,39 @@ class ControlSender:
                     self._apply_check(targets[key], check, steady_s)
 
     def _apply_result(self, target: Target, result: SendResult, steady_s: float) -> None:
-        current = target.round
-        target.last_run = result.run or target.last_run
-        if result.run or result.outcome == SendOutcome.DONE:
-            target.is_unreachable = False
+        current, contact = target.round, target.contact
+        contact.last_run = result.run or contact.last_run
+        if contact.outage is Outage.FUNCTION and (result.run or result.outcome == SendOutcome.DONE):
+            contact.outage = None
         if result.outcome == SendOutcome.REFUSED and current.delivered_s == target.attempted_s:
-            current.delivered_s = math.inf
+            current.delivered_s = Sent.NEVER
         if result.outcome != SendOutcome.DONE:
             self._note_failure(current, result.reason)
             return
 
         now_s = self._clock.monotonic_s()
-        current.failure = current.check_error = ""
-        current.failing_since_s = math.inf
-        current.check_due_s = now_s + CHECK_INTERVAL_S
-        self._checks.pop(target.key, None)  # Its answer may be older than this one.
-        if current.is_answer:
-            _answer_return(target)
+        current.failure = current.checks.error = None
+        current.checks.due_s = now_s + CHECK_INTERVAL_S
+        self._checks.pop(target.key, None)  # Its result may be older than this one.
+        if current.is_resend:
+            _finish_resend(target)
         note_success(target, result.run, steady_s)
-        current.due_s = now_s + max(REPORT_WAIT_S, _BACKOFF.after_s(current.attempts))
+        current.retry_s = now_s + max(REPORT_WAIT_S, _BACKOFF.after_s(current.attempts))
         if target.record.is_settled:
             current.attempts = 0
 
     def _apply_check(self, target: Target, check: _Check, steady_s: float) -> None:
         current, result = target.round, check.result.result()
-        current.check_error = result.error
-        target.is_unreachable = bool(result.error)
+        checks = current.checks
+        checks.error = result.error or None
+        target.contact.outage = Outage.FUNCTION if result.error else None
         if result.error:
-            current.check_due_s = self._clock.monotonic_s() + _RECHECK_S
-        if check.was_wanted and current.wants_check:
-            current.wants_check = False
-            current.is_run_checked = True
+            checks.due_s = self._clock.monotonic_s() + _RECHECK_S
+        if check.difference is DifferenceCheck.PENDING and checks.difference is DifferenceCheck.PENDING:
+            checks.difference = DifferenceCheck.DONE
 
         if not result.error:
-            current.is_retry_checked = True
+            checks.is_current = True
             note_checked_run(target, result.run, steady_s)
         elif target.needs_run_check:
             current.attempts += 1
@@ -137,16 +138,15 @@ class ControlSender:
 
     def _note_failure(self, current: Round, reason: str) -> None:
         now_s = self._clock.monotonic_s()
-        current.failure = reason
-        current.failing_since_s = min(current.failing_since_s, now_s)
-        current.due_s = now_s + _BACKOFF.after_s(current.attempts)
+        current.failure = Failure(reason, current.failure.since_s if current.failure else now_s)
+        current.retry_s = now_s + _BACKOFF.after_s(current.attempts)
 
     def send_due(self, targets: Collection[Target], decided_s: float, steady_s: float) -> None:
         """Start the attempts and checks that are due. The records, from the monotonic `decided_s`, must be stored."""
         now_s = self._clock.monotonic_s()
         self._start_checks(targets, now_s)
         due = [target for target in targets if self._is_due(target, now_s) and not target.needs_run_check]
-        due.sort(key=lambda target: target.round.due_s)
+        due.sort(key=lambda target: _rank_by_due_time(target.round.retry_s))
         del due[ATTEMPTS_MAX - len(self._attempts) :]
         if not due:
             return
@@ -179,39 +179,41 @@ class ControlSender:
             return False
         if now_s < self._held_until_s:
             return False
-        if target.round.wants_check:
-            return False  # A repeat would hide whether the device was changed by hand.
-        if target.is_answer_due:
-            return not target.round.failure or now_s >= target.round.due_s
+
+        current = target.round
+        if current.checks.difference is DifferenceCheck.PENDING:
+            return False  # A repeat would hide whether the device was changed at its button.
+        if target.is_resend_due:
+            return current.failure is None or _has_come(current.retry_s, now_s)
         if target.record.is_settled and not target.control.repeat_s:
             return False
-        if target.record.is_settled and not target.round.failure:
-            return now_s >= target.round.sent_s + target.control.repeat_s
-        return now_s >= target.round.due_s
+        if target.record.is_settled and current.failure is None:
+            return current.sent_s is None or now_s >= current.sent_s + target.control.repeat_s
+        return _has_come(current.retry_s, now_s)
 
     def _start_attempt(self, target: Target, deadline_s: float, steady_s: float) -> None:
         record, current = target.record, target.round
         assert record.wanted is not None, "such a target is not due"
         current.attempts += 1
         current.value = record.wanted
-        current.is_answer = record.is_owed
-        current.is_retry_checked = False
+        current.is_resend = record.is_owed
+        current.checks.is_current = False
         target.attempted_s = steady_s
         if target.may_be_reached:
-            current.delivered_s = min(current.delivered_s, steady_s)
-        if current.started_s == math.inf and not record.is_settled:
-            current.started_s = target.reports_from_s = steady_s
+            current.note_delivery(steady_s)
+        if current.started_s is None and not record.is_settled:
+            current.started_s = target.reports.from_s = steady_s
         current.sent_s = self._clock.monotonic_s()
         result = self._get_transport().start_send(target.addressed_control, record.device, record.wanted, deadline_s)
         self._attempts[target.key] = _Attempt(current, deadline_s, result)
 
     def _start_checks(self, targets: Collection[Target], now_s: float) -> None:
         due = [target for target in targets if self._is_check_due(target, now_s)]
-        due.sort(key=lambda target: target.round.check_due_s)
+        due.sort(key=lambda target: _rank_by_due_time(target.round.checks.due_s))
         for target in due[: ATTEMPTS_MAX - len(self._checks)]:
-            target.round.check_due_s = now_s + CHECK_INTERVAL_S
+            target.round.checks.due_s = now_s + CHECK_INTERVAL_S
             result = self._get_transport().start_run_check(target.control, target.record.device)
-            self._checks[target.key] = _Check(target.round, target.round.wants_check, result)
+            self._checks[target.key] = _Check(target.round, target.round.checks.difference, result)
 
     def _is_check_due(self, target: Target, now_s: float) -> bool:
         if not target.control.call or target.key in self._checks or target.key in self._attempts:
@@ -219,9 +221,10 @@ class ControlSender:
         if target.needs_run_check:
             return self._is_due(target, now_s)
         is_watched = target.record.is_settled and not target.record.is_changed_at_device
-        if not (is_watched or target.is_unreachable):
+        if not (is_watched or target.contact.outage is Outage.FUNCTION):
             return False
-        return target.round.wants_check or now_s >= target.round.check_due_s
+        checks = target.round.checks
+        return checks.difference is DifferenceCheck.PENDING or _has_come(checks.due_s, now_s)
 
     def _get_transport(self) -> ControlTransport:
         if self._transport is None:
@@ -229,13 +232,22 @@ class ControlSender:
         return self._transport
 
     def close(self, targets: Mapping[TargetKey, Target]) -> None:
-        """Drop the attempts that have not started. A return's command that may have left is not sent again."""
+        """Drop the attempts that have not started. A return's resend that may have left is not sent again."""
         for key in self._attempts.keys() & targets.keys():
             # Without reports, nobody would notice that the command was dropped.
-            if targets[key].round.is_answer and targets[key].control.confirm:
-                _answer_return(targets[key])
+            if targets[key].round.is_resend and targets[key].control.confirm:
+                _finish_resend(targets[key])
         if self._transport is not None:
             self._transport.close()
+
+
+def _has_come(due_s: float | None, now_s: float) -> bool:
+    return due_s is None or now_s >= due_s
+
+
+def _rank_by_due_time(due_s: float | None) -> float:
+    """Return a key for sorting, by which what has never had to wait comes first."""
+    return -math.inf if due_s is None else due_s
 
 
 def find_reason_to_withhold(target: Target, stalled_s: float, steady_s: float) -> Withheld | None:
@@ -247,7 +259,7 @@ def find_reason_to_withhold(target: Target, stalled_s: float, steady_s: float) -
         return Withheld.RESTARTING
 
     # A retry feeds the device's timer as a repeat does, and without stored rows nothing ends the retries.
-    is_repeat = bool(control.repeat_s) and (record.is_settled or target.round.done_s < math.inf)
+    is_repeat = bool(control.repeat_s) and (record.is_settled or target.round.done_s is not None)
     if is_repeat and stalled_s >= control.expires_s:
         return Withheld.STALLED
     if target.wants_persons_on and _may_have_lost_on(target):
@@ -258,13 +270,13 @@ def find_reason_to_withhold(target: Target, stalled_s: float, steady_s: float) -
 def _may_have_lost_on(target: Target) -> bool:
     record = target.record
     if not record.is_settled:
-        return target.is_unheard and target.round.delivered_s < math.inf
+        return target.contact.outage is Outage.MAPPING and target.round.may_be_delivered
     return record.is_owed or record.is_offline or record.is_changed_at_device
 
 
-def _answer_return(target: Target) -> None:
+def _finish_resend(target: Target) -> None:
     record = target.record
-    note_answer(target)
+    note_resend(target)
     if was_restarted(record):
         _log.warning(
             "control %s of %s got %s again, because the device may have restarted; "

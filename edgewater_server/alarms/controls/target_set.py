@@ -367,7 +367,7 @@ def _apply_declaration(target: Target, control: Control, actuator: Actuator, now
         try:
             control.parse_value(record.hand)
         except RejectError:
-            target.end_hand()  # The range has changed.
+            target.end_manual_value()  # The range has changed.
 
     record.address = actuator.address
     if record.message != actuator.message:

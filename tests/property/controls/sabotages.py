@@ -44,7 +44,7 @@ SABOTAGES = {
     "values-are-not-checked": _replace(0, _REFUSAL, "request.value != AUTO"),
     # Confirmation
     "a-new-value-keeps-the-confirmation": _replace(0, f"{_TARGET}update_wanted", "record.wanted != previous"),
-    "earlier-reports-confirm": _replace(21, f"{_TARGET}note_report", " and arrived_s >= self.round.started_s", ""),
+    "earlier-reports-confirm": _replace(21, f"{_TARGET}note_report", " and self.round.has_started_by(arrived_s)", ""),
     "new-runs-go-unnoticed": _replace(44, "returns:_note_run", 'record.run not in ("", run)'),
     "a-crash-keeps-confirmations": _replace(4, f"{_LOOP}_apply_demands", "self._has_crashed or ", ""),
     "old-results-confirm": _replace(

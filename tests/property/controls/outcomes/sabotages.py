@@ -59,7 +59,7 @@ SABOTAGES = {
     "a-return-gets-retries": _replace(
         "press-at-a-silent-relay", Fault.SENT_AGAIN, "returns:_note_return", "target.wants_safe_value", "True"
     ),
-    "a-return-gets-nothing": _replace("shelly-boots", Fault.STAYED_OFF, _DUE, "target.is_answer_due"),
+    "a-return-gets-nothing": _replace("shelly-boots", Fault.STAYED_OFF, _DUE, "target.is_resend_due"),
     "offline-stays-confirmed": _replace(
         "dead-plug", Fault.CONFIRMED_WHILE_DEAD, "problems:_describe_absence", "record.is_offline"
     ),
