@@ -20,6 +20,7 @@ from .message_handler import MappingMessageHandler
 from .outbox.outbox import Outbox
 from .settings import MappingSettings
 from .subscription_record import SubscriptionRecord
+from .writing.append_queue import EncodedRecord
 from .writing.collector import BatchCollector
 from .writing.log_writer import MappingLogWriter
 
@@ -50,6 +51,12 @@ class SourceContext:
     enrollment: Enrollment | None = None
     closed_totals: MappingStatus = field(default_factory=MappingStatus)
     """The counts of closed connections. Each status starts from them, so that its totals never fall."""
+
+    def queue_dead_letter(self, letter: EncodedRecord) -> None:
+        """Queue a dead letter for the log, and let its message wait until it is durable."""
+        if letter.taken is not None:
+            letter.taken.left += 1
+        self.log_writer.put(letter)
 
     def has_capacity(self) -> bool:
         return self.collector.bytes + self.log_writer.bytes < self.settings.in_flight_bytes_max

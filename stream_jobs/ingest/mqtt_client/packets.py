@@ -54,13 +54,6 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
     retained: bool
     properties: bytes = b""
 
-    def read_message_id(self) -> tuple[bytes, int] | None:
-        """Return the start id and the number of a message from the embedded broker's journal, or None for others."""
-        properties = self.properties
-        if not properties.startswith(_ID_PREFIX, _ARRIVAL_END):
-            return None
-        return properties[_NUMBER_END:], int(properties[_NUMBER_START:_NUMBER_END], 16)
-
 
 class PublishRun(msgspec.Struct, gc=False):
     """Adjacent PUBLISH packets with the same two flags, as columns of equal length. A packet id is 0 for QoS 0."""
@@ -111,6 +104,13 @@ class PublishRun(msgspec.Struct, gc=False):
     def read_arrivals_us(self) -> list[int | None]:
         """Return `read_arrival_us()` for each message."""
         return list(map(read_arrival_us, self.properties))
+
+    def read_message_id(self, index: int) -> tuple[bytes, int] | None:
+        """Return the start id and the number of a message from the embedded broker's journal, or None for others."""
+        properties = self.properties[index]
+        if not properties.startswith(_ID_PREFIX, _ARRIVAL_END):
+            return None
+        return properties[_NUMBER_END:], int(properties[_NUMBER_START:_NUMBER_END], 16)
 
 
 def read_arrival_us(properties: bytes) -> int | None:

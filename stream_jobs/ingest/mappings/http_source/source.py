@@ -220,7 +220,7 @@ class HttpSource(MappingSource):
         handler.counts.messages += 1
         handler.counts.redelivered += write.is_retry
         self._retries[write.mapping].remember(write)
-        write.pending.left -= 1
+        write.pending.seal()
         self._unflushed.append(write)
 
     def _decode_webhook(self, handler: MappingMessageHandler, write: Write) -> None:
@@ -326,8 +326,7 @@ class HttpSource(MappingSource):
 
     def _keep(self, write: Write, dead_letter: bytes | None) -> None:
         if dead_letter is not None:
-            write.pending.left += 1
-            self._context.log_writer.put(EncodedRecord("", write.topic, dead_letter, write.pending))
+            self._context.queue_dead_letter(EncodedRecord("", write.topic, dead_letter, write.pending))
 
     def get_flush_due_s(self) -> float:
         if not self._unflushed:

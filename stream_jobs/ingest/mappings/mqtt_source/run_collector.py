@@ -7,7 +7,8 @@ Guarantees: however messages are divided into runs, they give the same rows in e
 letters and the same acknowledgements. Different devices' messages may swap places.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from enum import Enum, auto
 from typing import Any
 
 from stream_jobs.ingest.mappings.decoding.decoded_items import UniformItems, make_picker
@@ -22,6 +23,17 @@ from .skipped_messages import SkippedMessages
 
 _RECEIPT_AHEAD_US_MAX = 10_000
 """If the last time of receipt is further ahead than a run can take it, the clock has been set back."""
+
+
+class Route(Enum):
+    """How the messages of a run are decoded, and how the outbox covers them."""
+
+    TOGETHER = auto()
+    """Those of one shape are decoded together. If they come from a journal, the outbox has covered them all at once."""
+    ALONE = auto()
+    """They come from no journal, and each is decoded alone."""
+    CHECKED = auto()
+    """Each is decoded alone, after a check of whether the journal replays it, and which devices were erased since."""
 
 
 class RunCollector:
@@ -46,19 +58,25 @@ class RunCollector:
             session.counts.redelivered += 1
             return
 
-        has_rows = False
         received_us: Any = arrivals_us
         if not arrivals_us or not all(arrivals_us):
             received_us = self._assign_receipts_us(arrivals_us, count)
 
-        if count >= RUN_MESSAGES_MIN and self._admit_together(session, run, arrivals_us):
-            has_rows = self._collect_together(session, run, received_us, pending)
+        has_rows = False
+        route = self._choose_route(session, run, arrivals_us)
+        if route is Route.ALONE:
+            for index, time_us in enumerate(received_us):
+                has_rows |= self._collect_message(session, run, index, time_us, pending)
+        elif route is Route.CHECKED:
+            for index, time_us in enumerate(received_us):
+                if arrivals_us[index]:
+                    has_rows |= self._collect_checked(session, run, index, time_us, pending)
+                else:
+                    has_rows |= self._collect_message(session, run, index, time_us, pending)
         else:
-            for index in range(count):
-                is_journaled = bool(arrivals_us and arrivals_us[index])
-                has_rows |= self._collect_message(session, run, index, received_us[index], pending, is_journaled)
+            has_rows = self._collect_together(session, run, received_us, pending)
 
-        pending.left -= 1
+        pending.seal()
         session.flush_schedule.on_message(
             self._context.clock.monotonic_s(),
             len(session.acknowledgements),
@@ -76,6 +94,12 @@ class RunCollector:
             return [arrived_us or first_us + index for index, arrived_us in enumerate(arrivals_us)]
         return range(first_us, first_us + count)
 
+    def _choose_route(self, session: BrokerSession, run: PublishRun, arrivals_us: Sequence[int | None]) -> Route:
+        """Return the run's route. The outbox covers a run that goes TOGETHER from now on, so it must be collected."""
+        if len(run.topics) >= RUN_MESSAGES_MIN and self._admit_together(session, run, arrivals_us):
+            return Route.TOGETHER
+        return Route.CHECKED if arrivals_us else Route.ALONE
+
     def _admit_together(self, session: BrokerSession, run: PublishRun, arrivals_us: Sequence[int | None]) -> bool:
         """Return False if a message may need a decision of its own. Otherwise cover all of them in the outbox."""
         if run.retained or not all(arrivals_us) or not session.has_current_handler(run.topics):
@@ -90,8 +114,8 @@ class RunCollector:
                 return False
             if packet_ids := [*filter(None, run.packet_ids)]:
                 # A journal delivers its messages in order, so the first and the last stand for all.
-                first = run.get(run.packet_ids.index(packet_ids[0])).read_message_id()
-                last = run.get(run.packet_ids.index(packet_ids[-1])).read_message_id()
+                first = run.read_message_id(run.packet_ids.index(packet_ids[0]))
+                last = run.read_message_id(run.packet_ids.index(packet_ids[-1]))
                 if first is None or last is None or first[0] != last[0] or not outbox.marks.advance(first):
                     return False
                 outbox.marks.advance(last)
@@ -113,7 +137,7 @@ class RunCollector:
                     continue
 
             for index in indexes:
-                has_rows |= self._collect_message(session, run, index, received_us[index], pending, False)
+                has_rows |= self._collect_message(session, run, index, received_us[index], pending)
         return has_rows
 
     def _collect_items(
@@ -134,6 +158,27 @@ class RunCollector:
         self._skipped.record_all_stored(topics)
         return True
 
+    def _collect_checked(
+        self, session: BrokerSession, run: PublishRun, index: int, time_us: int, pending: PendingMessage
+    ) -> bool:
+        """Collect a journal's message, unless the outbox covers it already. Return True if it has rows."""
+        context = self._context
+        outbox = context.outbox
+        erased = outbox.erasures.find_erased_since(time_us) if outbox else ()
+        if not outbox or not (message_id := run.read_message_id(index)) or outbox.marks.advance(message_id):
+            context.collector.note_arrival(time_us)
+            return self._collect_message(session, run, index, time_us, pending, erased)
+
+        # Its rows are dropped, but later messages may need what it tells the handler, such as Sparkplug's aliases.
+        topic = run.topics[index]
+        sender = context.enrollment.find_sender(topic, time_us) if context.enrollment else None
+        handler = session.get_handler(topic)
+        handler.handle(topic, run.payloads[index], time_us, retained=run.retained, erased=erased, sender=sender)
+        session.counts.redelivered += 1
+        context.flush_journaled()
+        outbox.hold(pending)
+        return False
+
     def _collect_message(
         self,
         session: BrokerSession,
@@ -141,31 +186,19 @@ class RunCollector:
         index: int,
         time_us: int,
         pending: PendingMessage,
-        checks_journal: bool,
+        erased: Collection[str] = (),
     ) -> bool:
         """Decode one message, and queue its rows or its dead letter. Return True if it has rows.
 
-        `checks_journal` is set for a journal's message that has not been admitted with its run.
+        `erased` are the devices that have been erased since it arrived.
         """
         context = self._context
         topic = run.topics[index]
         payload = run.payloads[index]
-        outbox = context.outbox if checks_journal else None
-        erased = outbox.erasures.find_erased_since(time_us) if outbox else ()
         enrollment = context.enrollment if session.journal else None
         sender = enrollment.find_sender(topic, time_us) if enrollment else None
-
         handler = session.get_handler(topic)
-        if outbox and (message_id := run.get(index).read_message_id()) and not outbox.marks.advance(message_id):
-            # Its rows are dropped, but later messages may need what it tells the handler, such as Sparkplug's aliases.
-            handler.handle(topic, payload, time_us, retained=run.retained, erased=erased, sender=sender)
-            session.counts.redelivered += 1
-            context.flush_journaled()
-            outbox.hold(pending)
-            return False
 
-        if checks_journal:
-            context.collector.note_arrival(time_us)
         array = None
         if payload[:1] == b"[" and not (run.retained or erased):
             array = handler.handle_array(topic, payload, time_us, sender)
@@ -184,9 +217,8 @@ class RunCollector:
             self._skipped.record_skipped(session, topic, payload)
 
         for dead_letter in dead_letters:
-            pending.left += 1
             subjects = {item.device for item in items} or {handler.decoder.find_topic_device(topic)}
-            context.log_writer.put(EncodedRecord("", topic, dead_letter, pending, time_us, tuple(subjects)))
+            context.queue_dead_letter(EncodedRecord("", topic, dead_letter, pending, time_us, tuple(subjects)))
 
         if not items and session.connection.connected and (request := handler.take_rebirth_request()):
             session.request_rebirth(*request, context.clock.monotonic_s())

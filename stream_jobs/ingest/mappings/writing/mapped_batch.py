@@ -19,6 +19,11 @@ class PendingMessage(msgspec.Struct, eq=False, gc=False):
     """A received message or run. `left` counts the parts that must become durable before it can be acknowledged."""
 
     left: int = 1
+    """It starts with one for its decoding, so that it cannot reach zero before `seal()`."""
+
+    def seal(self) -> None:
+        """Note that all parts have been queued."""
+        self.left -= 1
 
 
 @dataclass(slots=True, eq=False)

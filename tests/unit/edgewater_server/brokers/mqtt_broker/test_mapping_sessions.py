@@ -3,7 +3,7 @@
 import asyncio
 
 from edgewater_server.brokers.mqtt_broker import mapping_sessions
-from stream_jobs.ingest.mqtt_client.packets import read_arrival_us
+from stream_jobs.ingest.mqtt_client.packets import PublishRun, read_arrival_us
 from tests.support.fakes.broker_socket import FakeSocket, encode_connect, encode_packet, encode_string, encode_subscribe
 from tests.support.fakes.journaling_broker import (
     connect_mapping,
@@ -54,8 +54,8 @@ def test_unacknowledged_message_is_repeated_after_a_restart_with_its_id_and_time
             (repeated,) = (await connect_mapping(broker)).messages
         assert (second.duplicate, repeated.duplicate, repeated.packet_id) == (False, True, second.packet_id)
         assert read_arrival_us(repeated.properties) == read_arrival_us(second.properties) > 0
-        start_id, number = first.read_message_id()
-        assert repeated.read_message_id() == second.read_message_id() == (start_id, number + 1)
+        (start_id, number), *later_ids = (PublishRun.of(each).read_message_id(0) for each in (first, second, repeated))
+        assert later_ids == [(start_id, number + 1)] * 2
 
     asyncio.run(scenario())
 
